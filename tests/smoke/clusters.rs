@@ -11,16 +11,25 @@ use twinsite_api::v1;
 use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_model::{MoveKind, NodeName, Profile};
-use twinsite_tests::{TestCluster, http_get, http_ok, owner, retry, run_drill, smallest_shape, wait_until};
+use twinsite_tests::{
+    TestCluster, http_get, http_ok, owner, retry, run_drill, smallest_shape, wait_until,
+};
 
 const SOON: Duration = Duration::from_secs(20);
 
 /// Runs a test with a witness, and with one node and two meeting instances at each site.
 fn with_cluster(test: impl AsyncFnOnce(&mut TestCluster)) {
     let _exclusive = PROCESSORS.write();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
-        let shape = ClusterShape { instances_per_site: 2, ..smallest_shape() };
+        let shape = ClusterShape {
+            instances_per_site: 2,
+            ..smallest_shape()
+        };
         let mut lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
         test(&mut lab).await;
         lab.stop().await;
@@ -32,7 +41,9 @@ fn owner_and_standby(lab: &TestCluster) -> (NodeName, NodeName) {
     let owner: NodeName = owner(&status).unwrap().parse().unwrap();
 
     let mut nodes = lab.cluster.layout().nodes.iter();
-    let standby = nodes.find(|node| node.kind.may_own() && node.name != owner).unwrap();
+    let standby = nodes
+        .find(|node| node.kind.may_own() && node.name != owner)
+        .unwrap();
     (owner, standby.name.clone())
 }
 
@@ -46,17 +57,28 @@ async fn instance_for(client: IpAddr, floating: SocketAddr) -> String {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((client, 0).into()).unwrap();
     let mut stream = socket.connect(floating).await.unwrap();
-    stream.write_all(b"GET /rooms HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /rooms HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n")
+        .await
+        .unwrap();
 
     let mut response = String::new();
-    tokio::time::timeout(SOON, stream.read_to_string(&mut response)).await.unwrap().unwrap();
-    body(&response)["instance"].as_str().unwrap_or_else(|| panic!("{response}")).to_owned()
+    tokio::time::timeout(SOON, stream.read_to_string(&mut response))
+        .await
+        .unwrap()
+        .unwrap();
+    body(&response)["instance"]
+        .as_str()
+        .unwrap_or_else(|| panic!("{response}"))
+        .to_owned()
 }
 
 /// Waits until a node owns the address, clients are served, and the instances of its site announce the floating IP.
 fn wait_until_served_by(lab: &TestCluster, node: &NodeName) {
     let layout = lab.cluster.layout();
-    lab.wait("the owner", SOON, |status| owner(status).as_deref() == Some(node.as_str()));
+    lab.wait("the owner", SOON, |status| {
+        owner(status).as_deref() == Some(node.as_str())
+    });
     wait_until("a response", SOON, || http_ok(layout.floating, "/health"));
     wait_for_announcement(lab, node, layout.floating.ip());
 }
@@ -65,10 +87,18 @@ fn wait_until_served_by(lab: &TestCluster, node: &NodeName) {
 fn wait_for_announcement(lab: &TestCluster, node: &NodeName, address: IpAddr) {
     let layout = lab.cluster.layout();
     let site = &layout.node(node).unwrap().site;
-    for instance in layout.instances.iter().filter(|instance| instance.site == *site) {
+    for instance in layout
+        .instances
+        .iter()
+        .filter(|instance| instance.site == *site)
+    {
         retry("the announcement", SOON, || {
             let response = http_get(instance.address, "/announced").unwrap_or_default();
-            if body(&response)["announcedIp"] == address.to_string() { Ok(()) } else { Err(response) }
+            if body(&response)["announcedIp"] == address.to_string() {
+                Ok(())
+            } else {
+                Err(response)
+            }
         });
     }
 }
@@ -95,7 +125,10 @@ fn the_other_site_takes_over_from_a_lost_host() {
         wait_until_served_by(lab, &owner);
 
         // Without the guardian nobody reports the loss, so the standby must wait for the lease.
-        let host = [ProcessName::Guardian(owner.clone()), ProcessName::Node(owner)];
+        let host = [
+            ProcessName::Guardian(owner.clone()),
+            ProcessName::Node(owner),
+        ];
         lab.cluster.kill_all(&host).await.unwrap();
 
         wait_until_served_by(lab, &standby);
@@ -110,13 +143,23 @@ fn a_switchover_by_grpc_moves_the_address_and_announced_ip() {
         let (owner, standby) = owner_and_standby(lab);
         wait_until_served_by(lab, &owner);
 
-        let request = v1::Move { to: Some(v1::r#move::To::Node(standby.to_string())), ..v1::Move::default() };
+        let request = v1::Move {
+            to: Some(v1::r#move::To::Node(standby.to_string())),
+            ..v1::Move::default()
+        };
         client.move_ip(MoveKind::Switchover, request).await.unwrap();
 
         wait_until_served_by(lab, &standby);
-        wait_for_announcement(lab, &owner, layout.site_address(&layout.node(&owner).unwrap().site));
+        wait_for_announcement(
+            lab,
+            &owner,
+            layout.site_address(&layout.node(&owner).unwrap().site),
+        );
         let state = client.state().await.unwrap().state.unwrap();
-        assert_eq!(state.floating_ips[0].owner.as_ref().unwrap().node_name, standby.as_str());
+        assert_eq!(
+            state.floating_ips[0].owner.as_ref().unwrap().node_name,
+            standby.as_str()
+        );
     });
 }
 

@@ -2,7 +2,11 @@
 //!
 //! These tests need no root and no other program, and they pass on a busy machine.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod clusters;
 mod seeds;

@@ -6,7 +6,11 @@ use twinsite_sim::cluster::Run;
 fn assert_no_rule_is_broken(seeds: impl Iterator<Item = u64>) {
     let _shared = PROCESSORS.read();
     for seed in seeds {
-        assert_eq!(Run::of(seed).execute().violation, None, "see `cargo xtask sim --seed {seed} --trace`");
+        assert_eq!(
+            Run::of(seed).execute().violation,
+            None,
+            "see `cargo xtask sim --seed {seed} --trace`"
+        );
     }
 }
 

@@ -28,14 +28,24 @@ pub fn fail_for(exits: &[String]) {
 pub fn in_logs(folder: &Path, was_frozen: bool) -> Vec<String> {
     let is_exit = |line: &&str| {
         let is_unordered_kill = line.contains(GUARDIAN_KILL) && !was_frozen;
-        is_unordered_kill || line.starts_with(FATAL_ERROR) || CRASHES.iter().any(|crash| line.contains(crash))
+        is_unordered_kill
+            || line.starts_with(FATAL_ERROR)
+            || CRASHES.iter().any(|crash| line.contains(crash))
     };
 
-    let files = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let mut exits = Vec::new();
     for log in files.filter(|file| file.extension().is_some_and(|extension| extension == "log")) {
         let text = fs::read_to_string(&log).unwrap_or_default();
-        exits.extend(text.lines().filter(is_exit).map(|line| format!("{}: {line}", log.display())));
+        exits.extend(
+            text.lines()
+                .filter(is_exit)
+                .map(|line| format!("{}: {line}", log.display())),
+        );
     }
     exits
 }

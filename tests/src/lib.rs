@@ -48,31 +48,56 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// If it was not built.
 pub fn program() -> PathBuf {
     let test = std::env::current_exe().unwrap_or_default();
-    let folder = test.parent().and_then(Path::parent).unwrap_or(Path::new("."));
-    let program = std::env::var_os("TWINSITE_PROGRAM").map_or_else(|| folder.join("twinsite"), PathBuf::from);
-    assert!(program.exists(), "{}: build it first: cargo build --workspace", program.display());
+    let folder = test
+        .parent()
+        .and_then(Path::parent)
+        .unwrap_or(Path::new("."));
+    let program =
+        std::env::var_os("TWINSITE_PROGRAM").map_or_else(|| folder.join("twinsite"), PathBuf::from);
+    assert!(
+        program.exists(),
+        "{}: build it first: cargo build --workspace",
+        program.display()
+    );
     program
 }
 
 /// Number of repetitions: the environment variable's value, or `sample`.
 pub fn count(variable: &str, sample: usize) -> usize {
-    std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(sample)
+    std::env::var(variable)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(sample)
 }
 
 /// Returns the lines of the shell blocks in a page of the manual, without their comments.
 pub fn shell_lines(page: &str) -> impl Iterator<Item = &str> {
-    let blocks = page.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
-    blocks.flat_map(str::lines).filter_map(|line| line.split(" #").next()).map(str::trim)
+    let blocks = page
+        .split("```sh\n")
+        .skip(1)
+        .filter_map(|block| block.split("```").next());
+    blocks
+        .flat_map(str::lines)
+        .filter_map(|line| line.split(" #").next())
+        .map(str::trim)
 }
 
 /// Returns the timings for a test that works with any. With `lan`, a cluster needs the machine to itself.
 pub fn profile() -> Profile {
-    if is_strict() { Profile::Lan } else { Profile::Wan }
+    if is_strict() {
+        Profile::Lan
+    } else {
+        Profile::Wan
+    }
 }
 
 /// One node and one meeting instance at each site, and the witness.
 pub fn smallest_shape() -> ClusterShape {
-    ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() }
+    ClusterShape {
+        nodes_per_site: 1,
+        instances_per_site: 1,
+        ..ClusterShape::default()
+    }
 }
 
 /// Output and exit code of a command.
@@ -103,10 +128,13 @@ impl CommandOutput {
     #[track_caller]
     pub fn assert_one_line(&self, wanted: &[&str]) {
         assert_ne!(self.code, 0, "{self:?}");
-        let is_log =
-            |line: &str| line.starts_with(|first: char| first.is_ascii_digit()) && line.contains("Z ERROR ");
+        let is_log = |line: &str| {
+            line.starts_with(|first: char| first.is_ascii_digit()) && line.contains("Z ERROR ")
+        };
         let lines: Vec<_> = self.err.lines().filter(|line| !is_log(line)).collect();
-        let [line] = lines.as_slice() else { panic!("one line of error, please: {self:?}") };
+        let [line] = lines.as_slice() else {
+            panic!("one line of error, please: {self:?}")
+        };
         assert!(line.starts_with("twinsite: "), "{line}");
         for part in wanted {
             assert!(line.contains(part), "{part:?} is missing in: {line}");
@@ -124,7 +152,10 @@ impl CommandOutput {
 
     /// The JSON of a successful command if it meets a condition, or else all output.
     pub fn json_if(self, wanted: impl Fn(&Value) -> bool) -> Result<Value, String> {
-        (self.code == 0).then(|| self.json()).filter(wanted).ok_or(self.out + &self.err)
+        (self.code == 0)
+            .then(|| self.json())
+            .filter(wanted)
+            .ok_or(self.out + &self.err)
     }
 
     /// Standard output as JSON.
@@ -166,7 +197,10 @@ pub fn run_command_within(mut command: Command, limit: Duration) -> CommandOutpu
         .stderr(Stdio::piped())
         .spawn()
         .unwrap_or_else(|error| panic!("{error}"));
-    let (pid, (sender, ended)) = (rustix::process::Pid::from_child(&child), std::sync::mpsc::channel());
+    let (pid, (sender, ended)) = (
+        rustix::process::Pid::from_child(&child),
+        std::sync::mpsc::channel(),
+    );
     std::thread::spawn(move || sender.send(child.wait_with_output()));
     let Ok(output) = ended.recv_timeout(limit) else {
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).ok();
@@ -220,7 +254,9 @@ impl TestCluster {
             lab: None,
         };
         let lab = Self::start_as(options).await;
-        wait_until("every standby is ready", Duration::from_mins(1), || lab.is_ready_for_moves());
+        wait_until("every standby is ready", Duration::from_mins(1), || {
+            lab.is_ready_for_moves()
+        });
         lab
     }
 
@@ -234,9 +270,11 @@ impl TestCluster {
             && all(&explained.json(), &|ip| {
                 ip["moving"].is_null() && all(&ip["candidates"], &|node| node["unfit"].is_null())
             })
-            && self
-                .status()
-                .is_some_and(|status| all(&status["upstreams"], &|upstream| upstream["verdict"] == "healthy"))
+            && self.status().is_some_and(|status| {
+                all(&status["upstreams"], &|upstream| {
+                    upstream["verdict"] == "healthy"
+                })
+            })
     }
 
     /// Moves the leadership away from the owner's site, so that the cluster does not do that in the middle of a test.
@@ -249,9 +287,17 @@ impl TestCluster {
             .iter()
             .find(|node| owner.as_deref() == Some(node.name.as_str()))
             .map(|node| &node.site);
-        let standby = layout.nodes.iter().find(|node| node.kind.may_own() && Some(&node.site) != site);
-        let standby = standby.unwrap_or_else(|| panic!("no standby at another site")).name.as_str();
-        wait_until("the standby leads", TIMEOUT, || self.ask(&["members", "lead", standby]).code == 0);
+        let standby = layout
+            .nodes
+            .iter()
+            .find(|node| node.kind.may_own() && Some(&node.site) != site);
+        let standby = standby
+            .unwrap_or_else(|| panic!("no standby at another site"))
+            .name
+            .as_str();
+        wait_until("the standby leads", TIMEOUT, || {
+            self.ask(&["members", "lead", standby]).code == 0
+        });
         wait_until("the leader is ready", TIMEOUT, || self.is_ready_for_moves());
     }
 
@@ -260,7 +306,9 @@ impl TestCluster {
     /// # Panics
     /// If it does not become healthy.
     pub async fn start_as(options: ClusterOptions) -> Self {
-        let cluster = Cluster::start(options, &mut |_| {}).await.unwrap_or_else(|error| panic!("{error}"));
+        let cluster = Cluster::start(options, &mut |_| {})
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
         let client = write_client_file(cluster.directory(), cluster.layout());
         Self { cluster, client }
     }
@@ -280,7 +328,11 @@ impl TestCluster {
             let path = self.cluster.directory().join(file);
             fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
         };
-        ClientTls { ca: read("ca.pem"), cert: read("operator.pem"), key: read("operator.key") }
+        ClientTls {
+            ca: read("ca.pem"),
+            cert: read("operator.pem"),
+            key: read("operator.key"),
+        }
     }
 
     /// The domain name in every node's certificate.
@@ -293,7 +345,10 @@ impl TestCluster {
     /// # Panics
     /// If its certificates are unusable.
     pub fn client(&self, nodes: &[NodeLayout]) -> Client {
-        let endpoints = nodes.iter().map(|node| self.cluster.layout().api(node)).collect();
+        let endpoints = nodes
+            .iter()
+            .map(|node| self.cluster.layout().api(node))
+            .collect();
         let options = ClientOptions::new(endpoints, self.tls(), self.domain());
         Client::new(options).unwrap_or_else(|error| panic!("{error}"))
     }
@@ -309,7 +364,9 @@ impl TestCluster {
     /// # Panics
     /// If it times out.
     pub fn wait(&self, what: &str, timeout: Duration, wanted: impl Fn(&Value) -> bool) -> Value {
-        retry(what, timeout, || self.ask(&["status", "--json"]).json_if(&wanted))
+        retry(what, timeout, || {
+            self.ask(&["status", "--json"]).json_if(&wanted)
+        })
     }
 
     /// Starts every process that the test has ended.
@@ -319,7 +376,9 @@ impl TestCluster {
     pub fn start_missing(&mut self) {
         self.assert_no_unordered_exit();
         for process in self.cluster.processes() {
-            self.cluster.start_process(&process).unwrap_or_else(|error| panic!("{error}"));
+            self.cluster
+                .start_process(&process)
+                .unwrap_or_else(|error| panic!("{error}"));
         }
     }
 
@@ -332,7 +391,10 @@ impl TestCluster {
         wait_until("the exit", EXIT_TIMEOUT, || !self.cluster.runs(process));
 
         let exits = self.cluster.take_unordered_exits();
-        assert!(exits.iter().all(|exit| exit.process == *process), "{exits:?}");
+        assert!(
+            exits.iter().all(|exit| exit.process == *process),
+            "{exits:?}"
+        );
     }
 
     /// Checks that another program of the test has killed every node, and that no node had exited before that.
@@ -342,13 +404,21 @@ impl TestCluster {
     pub fn expect_all_nodes_killed(&mut self) {
         let nodes = self.cluster.layout().nodes.clone();
         for node in &nodes {
-            wait_until("the exit", EXIT_TIMEOUT, || !self.cluster.runs(&Self::node(&node.name)));
-            exits::fail_for(&exits::in_logs(&self.cluster.directory().join(node.name.as_str()), false));
+            wait_until("the exit", EXIT_TIMEOUT, || {
+                !self.cluster.runs(&Self::node(&node.name))
+            });
+            exits::fail_for(&exits::in_logs(
+                &self.cluster.directory().join(node.name.as_str()),
+                false,
+            ));
         }
 
         for exit in self.cluster.take_unordered_exits() {
             let was_killed = exit.ended.signal() == Some(rustix::process::Signal::KILL.as_raw());
-            assert!(was_killed && matches!(exit.process, ProcessName::Node(_)), "{exit}");
+            assert!(
+                was_killed && matches!(exit.process, ProcessName::Node(_)),
+                "{exit}"
+            );
         }
     }
 
@@ -358,14 +428,20 @@ impl TestCluster {
     /// If a process has exited by itself.
     pub async fn stop(mut self) {
         let all = self.cluster.processes();
-        self.cluster.kill_all(&all).await.unwrap_or_else(|error| panic!("{error}"));
+        self.cluster
+            .kill_all(&all)
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
     }
 
     fn assert_no_unordered_exit(&mut self) {
         let exits = self.cluster.take_unordered_exits();
-        let described = exits
-            .iter()
-            .map(|exit| format!("{exit}:\n{}", exits::last_lines(&self.cluster.log(&exit.process))));
+        let described = exits.iter().map(|exit| {
+            format!(
+                "{exit}:\n{}",
+                exits::last_lines(&self.cluster.log(&exit.process))
+            )
+        });
         exits::fail_for(&described.collect::<Vec<_>>());
     }
 
@@ -383,7 +459,11 @@ impl Drop for TestCluster {
 
 /// The name of the floating IP's owner.
 pub fn owner(status: &Value) -> Option<String> {
-    Some(status["floating_ips"][0]["owner"]["node"].as_str()?.to_owned())
+    Some(
+        status["floating_ips"][0]["owner"]["node"]
+            .as_str()?
+            .to_owned(),
+    )
 }
 
 /// Whether a node's reports reach the leader.
@@ -394,7 +474,9 @@ pub fn is_reporting(status: &Value, name: &str) -> bool {
 
 /// Whether every node's reports reach the leader.
 pub fn all_are_reporting(status: &Value) -> bool {
-    status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
+    status["nodes"]
+        .as_array()
+        .is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
 }
 
 /// Writes the client file of a cluster.
@@ -406,7 +488,10 @@ fn write_client_file(directory: &Path, layout: &Layout) -> PathBuf {
 
 /// Returns the text of a client file for these nodes.
 fn client_file(layout: &Layout, nodes: &[NodeLayout]) -> String {
-    let endpoints: Vec<_> = nodes.iter().map(|node| format!("\"{}\"", layout.api(node))).collect();
+    let endpoints: Vec<_> = nodes
+        .iter()
+        .map(|node| format!("\"{}\"", layout.api(node)))
+        .collect();
     format!(
         "cluster = \"{}\"\nendpoints = [{}]\n\n[tls]\nca = \"ca.pem\"\ncert = \"operator.pem\"\nkey = \"operator.key\"\n",
         layout.cluster,

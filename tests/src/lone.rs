@@ -23,13 +23,25 @@ pub struct LoneNode {
 impl LoneNode {
     /// Writes valid files for the first node of a standard cluster.
     pub fn standard() -> Self {
-        Self::of(|block| Layout::paired(block, Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded))
+        Self::of(|block| {
+            Layout::paired(
+                block,
+                Profile::Lan,
+                &ClusterShape::default(),
+                StoreChoice::Embedded,
+            )
+        })
     }
 
     /// Writes valid files for a cluster of one node and one instance.
     pub fn single(profile: Profile) -> Self {
         Self::of(|block| {
-            let mut layout = Layout::paired(block, profile, &ClusterShape::default(), StoreChoice::Embedded);
+            let mut layout = Layout::paired(
+                block,
+                profile,
+                &ClusterShape::default(),
+                StoreChoice::Embedded,
+            );
             layout.nodes.truncate(1);
             layout.instances.truncate(1);
             layout
@@ -41,8 +53,13 @@ impl LoneNode {
         let block = LoopbackBlock::claim().unwrap_or_else(|error| panic!("{error}"));
         let layout = layout(block.number());
         let folder = tempfile::tempdir().unwrap_or_else(|error| panic!("{error}"));
-        let authority = CertificateAuthority::new(&layout.cluster).unwrap_or_else(|error| panic!("{error}"));
-        let this = Self { folder, layout, _block: block };
+        let authority =
+            CertificateAuthority::new(&layout.cluster).unwrap_or_else(|error| panic!("{error}"));
+        let this = Self {
+            folder,
+            layout,
+            _block: block,
+        };
         let node = &this.layout.nodes[0];
         let identity = authority.node(node.id, &this.layout.addresses_of(node));
         let identity = identity.unwrap_or_else(|error| panic!("{error}"));
@@ -51,10 +68,15 @@ impl LoneNode {
         this.write("node.pem", &identity.certificate);
         this.write("node.key", &identity.key);
         let name = PersonName::new("admin").unwrap_or_else(|error| panic!("{error}"));
-        let operator = authority.person(Role::Admin, &name).unwrap_or_else(|error| panic!("{error}"));
+        let operator = authority
+            .person(Role::Admin, &name)
+            .unwrap_or_else(|error| panic!("{error}"));
         this.write("operator.pem", &operator.certificate);
         this.write("operator.key", &operator.key);
-        this.write("client.toml", &client_file(&this.layout, &this.layout.nodes[..1]));
+        this.write(
+            "client.toml",
+            &client_file(&this.layout, &this.layout.nodes[..1]),
+        );
         this.write_node("data");
         this
     }
@@ -103,7 +125,11 @@ impl LoneNode {
 
     /// Runs the node, which is expected to exit unprompted.
     pub fn run(&self) -> CommandOutput {
-        run(&["node", "--config", &self.path("node.toml").display().to_string()])
+        run(&[
+            "node",
+            "--config",
+            &self.path("node.toml").display().to_string(),
+        ])
     }
 
     /// Starts `twinsite COMMAND` with this node's files.
@@ -112,7 +138,10 @@ impl LoneNode {
     /// If it cannot be started.
     pub fn spawn(&self, command: &str) -> Child {
         let mut child = Command::new(program());
-        child.args([command, "--config"]).arg(self.path("node.toml")).env("RUST_LOG", "error");
+        child
+            .args([command, "--config"])
+            .arg(self.path("node.toml"))
+            .env("RUST_LOG", "error");
         child.spawn().unwrap_or_else(|error| panic!("{error}"))
     }
 
@@ -122,7 +151,9 @@ impl LoneNode {
     /// If that does not happen in time.
     pub fn wait_until_listening(&self) {
         let api = self.layout.api(&self.layout.nodes[0]);
-        retry("the API port", Duration::from_secs(20), || std::net::TcpStream::connect(api));
+        retry("the API port", Duration::from_secs(20), || {
+            std::net::TcpStream::connect(api)
+        });
     }
 
     /// Starts the node and shuts it down, so that it has a data directory. Returns its exit code.
@@ -143,7 +174,11 @@ impl LoneNode {
         let pid = rustix::process::Pid::from_child(child);
         // An error means that it has already exited.
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).ok();
-        child.wait().unwrap_or_else(|error| panic!("{error}")).code().unwrap_or(-1)
+        child
+            .wait()
+            .unwrap_or_else(|error| panic!("{error}"))
+            .code()
+            .unwrap_or(-1)
     }
 }
 

@@ -34,22 +34,40 @@ impl DebianContainer {
         let log_path = shared.join(format!("{name}.log"));
         let log = File::create(&log_path).unwrap_or_else(|error| panic!("{error}"));
         let control_groups = control_groups(&format!("twinsite-{}-{name}", std::process::id()));
-        let enter =
-            control_groups.iter().map(|group| format!("echo $$ > '{}/cgroup.procs'", group.display()));
-        let script: Vec<_> = enter.chain(["exec systemd-nspawn \"$@\"".to_owned()]).collect();
+        let enter = control_groups
+            .iter()
+            .map(|group| format!("echo $$ > '{}/cgroup.procs'", group.display()));
+        let script: Vec<_> = enter
+            .chain(["exec systemd-nspawn \"$@\"".to_owned()])
+            .collect();
         let mut command = Command::new("sh");
         command.args(["-ec", &script.join("\n"), "sh"]);
-        command.args(["--register=no", "--keep-unit", "--quiet", "--console=pipe", "--boot"]);
+        command.args([
+            "--register=no",
+            "--keep-unit",
+            "--quiet",
+            "--console=pipe",
+            "--boot",
+        ]);
         // The root stays unmodified, and the container has an isolated network.
         command.args(["--volatile=overlay", "--private-network"]);
         command.arg(format!("--hostname={name}"));
         command.arg(format!("--machine=twinsite-{}-{name}", std::process::id()));
         command.arg("--capability=CAP_IPC_LOCK,CAP_NET_ADMIN");
-        command.arg("--directory").arg(root).arg(format!("--bind-ro={}:/mnt", shared.display()));
+        command
+            .arg("--directory")
+            .arg(root)
+            .arg(format!("--bind-ro={}:/mnt", shared.display()));
         let error = log.try_clone().unwrap_or_else(|error| panic!("{error}"));
         command.stdin(Stdio::null()).stdout(log).stderr(error);
-        let container = command.spawn().unwrap_or_else(|error| panic!("systemd-nspawn: {error}"));
-        let mut this = Self { container, init: 0, control_groups };
+        let container = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("systemd-nspawn: {error}"));
+        let mut this = Self {
+            container,
+            init: 0,
+            control_groups,
+        };
         let deadline = Instant::now() + SOON;
         loop {
             if let Some(init) = first_process(this.container.id()) {
@@ -57,13 +75,22 @@ impl DebianContainer {
                 let output = this.run("systemctl is-system-running --wait");
                 if ["running", "degraded"].contains(&output.out.trim()) {
                     // On a real host, udev sets this mode. A mounted file would belong to this machine.
-                    this.must("grep --quiet ' /dev/net/tun ' /proc/self/mounts || chmod 666 /dev/net/tun");
+                    this.must(
+                        "grep --quiet ' /dev/net/tun ' /proc/self/mounts || chmod 666 /dev/net/tun",
+                    );
                     return this;
                 }
             }
-            let ended = this.container.try_wait().unwrap_or_else(|error| panic!("{error}"));
+            let ended = this
+                .container
+                .try_wait()
+                .unwrap_or_else(|error| panic!("{error}"));
             let boot = || fs::read_to_string(&log_path).unwrap_or_default();
-            assert!(ended.is_none() && Instant::now() < deadline, "it does not boot ({ended:?}): {}", boot());
+            assert!(
+                ended.is_none() && Instant::now() < deadline,
+                "it does not boot ({ended:?}): {}",
+                boot()
+            );
             std::thread::sleep(PAUSE);
         }
     }
@@ -112,19 +139,35 @@ impl DebianContainer {
     #[track_caller]
     pub fn network(&self, arguments: &[&str]) {
         let mut command = Command::new("nsenter");
-        command.args(["--target", &self.init.to_string(), "--net", "--"]).args(arguments);
+        command
+            .args(["--target", &self.init.to_string(), "--net", "--"])
+            .args(arguments);
         let output = run_command(command);
         assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
     }
 
     fn journal(&self) -> String {
-        run_command(Self::enter(self.init, "journalctl --no-pager --lines=60 --unit='twinsite-*'")).out
+        run_command(Self::enter(
+            self.init,
+            "journalctl --no-pager --lines=60 --unit='twinsite-*'",
+        ))
+        .out
     }
 
     fn enter(init: u32, script: &str) -> Command {
         let mut command = Command::new("nsenter");
-        command.args(["--target", &init.to_string(), "--all", "--", "/bin/sh", "-c", script]);
-        command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("LC_ALL", "C.UTF-8");
+        command.args([
+            "--target",
+            &init.to_string(),
+            "--all",
+            "--",
+            "/bin/sh",
+            "-c",
+            script,
+        ]);
+        command
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
+            .env("LC_ALL", "C.UTF-8");
         command
     }
 }
@@ -141,7 +184,9 @@ impl Drop for DebianContainer {
             }
             std::thread::sleep(PAUSE);
         }
-        self.control_groups.iter().for_each(|group| remove_control_group(group));
+        self.control_groups
+            .iter()
+            .for_each(|group| remove_control_group(group));
     }
 }
 
@@ -155,15 +200,27 @@ fn control_groups(name: &str) -> Vec<PathBuf> {
         (":name=systemd:", "/sys/fs/cgroup/systemd"),
     ];
     let groups = hierarchies.into_iter().filter_map(|(marker, mount)| {
-        let parent =
-            PathBuf::from(format!("{mount}{}", own.lines().find_map(|line| line.split_once(marker))?.1));
-        parent.join("cgroup.procs").exists().then(|| parent.join(name))
+        let parent = PathBuf::from(format!(
+            "{mount}{}",
+            own.lines().find_map(|line| line.split_once(marker))?.1
+        ));
+        parent
+            .join("cgroup.procs")
+            .exists()
+            .then(|| parent.join(name))
     });
-    groups.filter(|group| fs::create_dir(group).is_ok()).collect()
+    groups
+        .filter(|group| fs::create_dir(group).is_ok())
+        .collect()
 }
 
 fn remove_control_group(group: &Path) {
-    for entry in fs::read_dir(group).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()) {
+    for entry in fs::read_dir(group)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.path().is_dir())
+    {
         remove_control_group(&entry.path());
     }
     fs::remove_dir(group).ok(); // an empty group that stays does no harm
@@ -172,10 +229,13 @@ fn remove_control_group(group: &Path) {
 /// Returns the init process of the container that `supervisor` runs. Never returns a process that is still in the
 /// host's namespaces, because commands run there would change the host.
 fn first_process(supervisor: u32) -> Option<u32> {
-    let children = fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;
+    let children =
+        fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;
     let child = children.split_whitespace().next()?.parse().ok()?;
     let status = fs::read_to_string(format!("/proc/{child}/status")).ok()?;
-    let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
+    let numbers = status
+        .lines()
+        .find_map(|line| line.strip_prefix("NSpid:"))?;
     let numbers: Vec<_> = numbers.split_whitespace().collect();
     (numbers.len() > 1 && numbers.last() == Some(&"1")).then_some(child)
 }

@@ -54,7 +54,10 @@ impl RedisClient {
         if self.0.read_line(&mut line)? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
-        if let Some(length) = line.strip_prefix('$').and_then(|length| length.trim().parse::<usize>().ok()) {
+        if let Some(length) = line
+            .strip_prefix('$')
+            .and_then(|length| length.trim().parse::<usize>().ok())
+        {
             let mut value = vec![0; length + 2];
             self.0.read_exact(&mut value)?;
             line = String::from_utf8_lossy(&value).into_owned();
@@ -77,23 +80,40 @@ impl TestCluster {
     /// Like [`Self::start_with_managed_redis`], with these timings and the default timeout of commands.
     pub async fn start_with_managed_redis_and(profile: Profile) -> Option<Self> {
         require("redis-server")?;
-        let shape = ClusterShape { managed_redis: true, instances_per_site: 1, ..ClusterShape::default() };
+        let shape = ClusterShape {
+            managed_redis: true,
+            instances_per_site: 1,
+            ..ClusterShape::default()
+        };
         Some(Self::start_shaped(StoreChoice::Embedded, profile, shape).await)
     }
 
     /// Changes the section `[redis]`, and waits until every endpoint uses it.
     pub fn set_redis(&self, change: impl FnOnce(&mut RedisSpec)) {
-        let (layout, file) = (self.cluster.layout(), self.cluster.directory().join("changed.toml"));
+        let (layout, file) = (
+            self.cluster.layout(),
+            self.cluster.directory().join("changed.toml"),
+        );
         let mut spec = layout.spec();
         change(&mut spec.redis);
         let text = toml::to_string(&spec).unwrap_or_else(|error| panic!("{error}"));
         std::fs::write(&file, text).unwrap_or_else(|error| panic!("{error}"));
-        self.ask(&["apply", &file.display().to_string()]).assert_success();
-        for node in layout.nodes.iter().filter(|node| layout.endpoint(node).is_some()) {
+        self.ask(&["apply", &file.display().to_string()])
+            .assert_success();
+        for node in layout
+            .nodes
+            .iter()
+            .filter(|node| layout.endpoint(node).is_some())
+        {
             let log = self.cluster.log(&ProcessName::Endpoint(node.name.clone()));
-            wait_until("the endpoint has the settings", Duration::from_secs(30), || {
-                std::fs::read_to_string(&log).is_ok_and(|log| log.contains("new settings in use"))
-            });
+            wait_until(
+                "the endpoint has the settings",
+                Duration::from_secs(30),
+                || {
+                    std::fs::read_to_string(&log)
+                        .is_ok_and(|log| log.contains("new settings in use"))
+                },
+            );
         }
     }
 
@@ -101,7 +121,9 @@ impl TestCluster {
     pub fn wait_for_other_primary(&self, former: &NodeName) {
         retry("another primary", Duration::from_secs(30), || {
             self.ask(&["redis", "show", "--json"]).json_if(|shown| {
-                let node = shown["primary"]["node"].as_str().and_then(|node| node.parse().ok());
+                let node = shown["primary"]["node"]
+                    .as_str()
+                    .and_then(|node| node.parse().ok());
                 node.is_some_and(|node: NodeName| node != *former && self.takes_writes(&node))
             })
         });
@@ -113,8 +135,13 @@ impl TestCluster {
     /// If the node does not exist or has no endpoint.
     pub fn endpoint(&self, node: &str) -> SocketAddr {
         let layout = self.cluster.layout();
-        let place = layout.nodes.iter().find(|place| place.name.as_str() == node);
-        place.and_then(|place| layout.endpoint(place)).unwrap_or_else(|| panic!("no endpoint at {node}"))
+        let place = layout
+            .nodes
+            .iter()
+            .find(|place| place.name.as_str() == node);
+        place
+            .and_then(|place| layout.endpoint(place))
+            .unwrap_or_else(|| panic!("no endpoint at {node}"))
     }
 
     /// Waits for a writable primary with a replica, and returns the primary's node.
@@ -124,7 +151,11 @@ impl TestCluster {
     pub fn redis_pair(&self) -> NodeName {
         retry("a pair of servers", Duration::from_secs(30), || {
             let shown = self.ask(&["redis", "show", "--json"]);
-            let primary = if shown.code == 0 { shown.json()["primary"].clone() } else { Value::Null };
+            let primary = if shown.code == 0 {
+                shown.json()["primary"].clone()
+            } else {
+                Value::Null
+            };
             let node = primary["node"].as_str().and_then(|node| node.parse().ok());
             node.filter(|node| primary["paired"] == true && self.takes_writes(node))
                 .ok_or(shown.out + &shown.err)
@@ -133,7 +164,8 @@ impl TestCluster {
 
     fn takes_writes(&self, primary: &NodeName) -> bool {
         let endpoint = self.endpoint(primary.as_str());
-        let written = RedisClient::connect(endpoint).and_then(|mut client| client.ask(&["SET", "a", "b"]));
+        let written =
+            RedisClient::connect(endpoint).and_then(|mut client| client.ask(&["SET", "a", "b"]));
         written.is_ok_and(|answer| answer == "+OK")
     }
 }
@@ -145,7 +177,12 @@ pub fn admitted(change: &Value, in_time: impl Fn(Duration) -> usize) -> usize {
     /// Minimum size of a write in the replication stream.
     const WRITE_BYTES: u64 = 60;
     let loss = &change["may_lack"];
-    let Some(bytes) = loss["bytes"].as_u64() else { return 0 };
-    let Some(last) = loss["last_ms"].as_u64() else { return usize::MAX };
-    in_time(Duration::from_millis(last)) + usize::try_from(bytes / WRITE_BYTES).unwrap_or(usize::MAX)
+    let Some(bytes) = loss["bytes"].as_u64() else {
+        return 0;
+    };
+    let Some(last) = loss["last_ms"].as_u64() else {
+        return usize::MAX;
+    };
+    in_time(Duration::from_millis(last))
+        + usize::try_from(bytes / WRITE_BYTES).unwrap_or(usize::MAX)
 }

@@ -32,9 +32,15 @@ impl PersistentLab {
     pub fn up(suffix: &str, options: &[&str], environment: &[(&str, &str)]) -> Self {
         let name = Self::name(suffix);
         let mut command = Command::new(program());
-        command.args(["lab", "up", "--embedded", "--json", "--name", &name]).args(options);
+        command
+            .args(["lab", "up", "--embedded", "--json", "--name", &name])
+            .args(options);
         command.envs(environment.iter().copied());
-        Self { up: run_command(command).assert_success().json(), name, frozen: Mutex::default() }
+        Self {
+            up: run_command(command).assert_success().json(),
+            name,
+            frozen: Mutex::default(),
+        }
     }
 
     /// The network namespace of a host.
@@ -52,7 +58,11 @@ impl PersistentLab {
         std::fs::write(&file, text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         retry("apply", Duration::from_mins(1), || {
             let output = self.ask(&["apply", &file.display().to_string()]);
-            if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
+            if output.code == 0 {
+                Ok(())
+            } else {
+                Err(output.out + &output.err)
+            }
         });
     }
 
@@ -64,7 +74,9 @@ impl PersistentLab {
     /// Runs `twinsite lab VERB` for this lab.
     pub fn control(&self, verb: &str, arguments: &[&str]) -> CommandOutput {
         if verb == "freeze" {
-            self.frozen.lock().extend(arguments.iter().map(ToString::to_string));
+            self.frozen
+                .lock()
+                .extend(arguments.iter().map(ToString::to_string));
         }
         run(&[&["lab", verb, "--name", &self.name], arguments].concat())
     }
@@ -79,19 +91,30 @@ impl PersistentLab {
     #[track_caller]
     pub fn run_on(&self, host: &str, line: &str) -> String {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.namespace(host)]).args(line.split(' '));
+        command
+            .args(["netns", "exec", &self.namespace(host)])
+            .args(line.split(' '));
         run_command(command).assert_success().out
     }
 
     /// Runs a command of an operator against the cluster.
     pub fn ask(&self, arguments: &[&str]) -> CommandOutput {
-        run(&[arguments, &["--client", self.up["client_file"].as_str().unwrap_or_default()]].concat())
+        run(&[
+            arguments,
+            &[
+                "--client",
+                self.up["client_file"].as_str().unwrap_or_default(),
+            ],
+        ]
+        .concat())
     }
 
     /// Waits for a `status --json` with a quorum that meets a condition.
     #[track_caller]
     pub fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        retry(what, Duration::from_mins(1), || self.ask(&["status", "--json"]).json_if(&wanted))
+        retry(what, Duration::from_mins(1), || {
+            self.ask(&["status", "--json"]).json_if(&wanted)
+        })
     }
 
     /// Waits until each possible successor of the owner knows the connections that are open now.
@@ -104,17 +127,28 @@ impl PersistentLab {
     pub fn wait_for_replicated_connections(&self, layout: &Layout, owner: &str) {
         /// More than all other connections of a test.
         const LATER: u32 = 128;
-        let others = layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != owner);
-        let others: Vec<_> = others.map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
+        let others = layout
+            .nodes
+            .iter()
+            .filter(|node| node.kind.may_own() && node.name.as_str() != owner);
+        let others: Vec<_> = others
+            .map(|node| SocketAddr::new(node.ip, METRICS_PORT))
+            .collect();
         let floating = layout.floating;
         in_namespace(&self.namespace("clients"), move || {
-            let connect =
-                |_| TcpStream::connect(floating).unwrap_or_else(|error| panic!("{floating}: {error}"));
+            let connect = |_| {
+                TcpStream::connect(floating).unwrap_or_else(|error| panic!("{floating}: {error}"))
+            };
             let _later: Vec<_> = (0..LATER).map(connect).collect();
             for node in others {
-                wait_until("the successors know the connections", Duration::from_mins(1), || {
-                    metric(node, "twinsite_connections_noted{of=\"other_nodes\"}") >= Some(LATER.into())
-                });
+                wait_until(
+                    "the successors know the connections",
+                    Duration::from_mins(1),
+                    || {
+                        metric(node, "twinsite_connections_noted{of=\"other_nodes\"}")
+                            >= Some(LATER.into())
+                    },
+                );
             }
         });
     }
@@ -129,8 +163,16 @@ impl PersistentLab {
 impl Drop for PersistentLab {
     fn drop(&mut self) {
         let mut found = Vec::new();
-        for host in std::fs::read_dir(self.directory()).into_iter().flatten().flatten() {
-            let was_frozen = self.frozen.lock().iter().any(|node| host.file_name() == node.as_str());
+        for host in std::fs::read_dir(self.directory())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let was_frozen = self
+                .frozen
+                .lock()
+                .iter()
+                .any(|node| host.file_name() == node.as_str());
             found.extend(exits::in_logs(&host.path(), was_frozen));
         }
 

@@ -42,7 +42,10 @@ pub fn retry<T, E: Display>(
         match attempt() {
             Ok(value) => return value,
             Err(error) => {
-                assert!(start.elapsed() < timeout, "{description}: not within {timeout:?}: {error}");
+                assert!(
+                    start.elapsed() < timeout,
+                    "{description}: not within {timeout:?}: {error}"
+                );
             }
         }
         std::thread::sleep((start.elapsed() / 4).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
@@ -55,5 +58,7 @@ pub fn retry<T, E: Display>(
 /// If it times out.
 #[track_caller]
 pub fn wait_until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
-    retry(description, timeout, || condition().then_some(()).ok_or("the condition is false"));
+    retry(description, timeout, || {
+        condition().then_some(()).ok_or("the condition is false")
+    });
 }

@@ -12,7 +12,11 @@ use std::process::Command;
 /// If the programs cannot be copied.
 pub fn installed_scripts(name: &str) -> Option<PathBuf> {
     let is_new_enough = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
-    if !Command::new("node").args(["-e", is_new_enough]).status().is_ok_and(|status| status.success()) {
+    if !Command::new("node")
+        .args(["-e", is_new_enough])
+        .status()
+        .is_ok_and(|status| status.success())
+    {
         skip("it needs Node.js 20 or later; `cargo xtask test` fetches it");
         return None;
     }
@@ -27,7 +31,10 @@ pub fn installed_scripts(name: &str) -> Option<PathBuf> {
         .iter()
         .all(|list| is_current(&Path::new("python").join(list), list));
     // npm writes this file last.
-    if !(folder.join("node_modules/.package-lock.json").is_file() && is_current(lock, lock) && has_python) {
+    if !(folder.join("node_modules/.package-lock.json").is_file()
+        && is_current(lock, lock)
+        && has_python)
+    {
         skip("its packages are not installed; `cargo xtask test` does that");
         return None;
     }
@@ -35,7 +42,9 @@ pub fn installed_scripts(name: &str) -> Option<PathBuf> {
     let copy = || -> std::io::Result<()> {
         for entry in fs::read_dir(&source)? {
             let script = PathBuf::from(entry?.file_name());
-            if script.extension().is_some_and(|kind| kind == "mjs" || kind == "py" || kind == "sh")
+            if script
+                .extension()
+                .is_some_and(|kind| kind == "mjs" || kind == "py" || kind == "sh")
                 && !is_current(&script, &script)
             {
                 let copy = tempfile::NamedTempFile::new_in(&folder)?;

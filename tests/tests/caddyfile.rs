@@ -25,7 +25,9 @@ struct UncheckedLines(Vec<String>);
 impl UncheckedLines {
     fn of(file: &str) -> Self {
         let text = std::fs::read_to_string(example(file)).unwrap();
-        let lines = text.lines().map(|line| line.split("# ").next().unwrap_or_default());
+        let lines = text
+            .lines()
+            .map(|line| line.split("# ").next().unwrap_or_default());
         let lines = lines
             .map(|line| line.trim().trim_end_matches(" {"))
             .filter(|line| !["", "{", "}"].contains(line));
@@ -36,7 +38,9 @@ impl UncheckedLines {
     #[track_caller]
     fn cover(&mut self, line: &str) {
         let at = self.0.iter().position(|other| other == line);
-        self.0.remove(at.unwrap_or_else(|| panic!("`{line}` is not there (any more): {:#?}", self.0)));
+        self.0.remove(
+            at.unwrap_or_else(|| panic!("`{line}` is not there (any more): {:#?}", self.0)),
+        );
     }
 }
 
@@ -45,7 +49,10 @@ async fn check_compression(service: &Service) {
     let path = format!("/?{}", "long".repeat(LONG / 4));
     let plain = service.get(&path).await;
     assert_eq!(
-        (plain.header("content-encoding"), plain.json()["request"]["url"].as_str()),
+        (
+            plain.header("content-encoding"),
+            plain.json()["request"]["url"].as_str()
+        ),
         (None, Some(&*path))
     );
     for (accepted, encoding, magic) in [
@@ -54,9 +61,21 @@ async fn check_compression(service: &Service) {
         ("zstd, br, gzip", "gzip", b"\x1f\x8b"),
     ] {
         let headers = format!("Accept-Encoding: {accepted}\r\n");
-        let page = service.ask(PageRequest { headers: &headers, ..PageRequest::of(&path) }).await;
-        assert_eq!(page.header("content-encoding"), Some(encoding), "{accepted}");
-        assert!(page.body.starts_with(magic) && page.body.len() < plain.body.len(), "{accepted}: {page:?}");
+        let page = service
+            .ask(PageRequest {
+                headers: &headers,
+                ..PageRequest::of(&path)
+            })
+            .await;
+        assert_eq!(
+            page.header("content-encoding"),
+            Some(encoding),
+            "{accepted}"
+        );
+        assert!(
+            page.body.starts_with(magic) && page.body.len() < plain.body.len(),
+            "{accepted}: {page:?}"
+        );
     }
 }
 
@@ -79,19 +98,38 @@ fn check_headers(seen: &dyn Fn(&str) -> Option<String>, host: &str, client: &str
 #[track_caller]
 fn check_guests(together: &RoomReport, domain: &str) {
     for guest in &together.guests {
-        check_headers(&|name| guest.headers.get(name).cloned(), domain, &guest.from);
+        check_headers(
+            &|name| guest.headers.get(name).cloned(),
+            domain,
+            &guest.from,
+        );
     }
-    let ways: BTreeSet<_> = together.guests.iter().map(|guest| (&guest.transport, &guest.via)).collect();
+    let ways: BTreeSet<_> = together
+        .guests
+        .iter()
+        .map(|guest| (&guest.transport, &guest.via))
+        .collect();
     let addresses: BTreeSet<_> = together.guests.iter().map(|guest| &guest.from).collect();
-    assert_eq!((ways.len(), addresses.len()), (4, together.guests.len()), "{together:?}");
+    assert_eq!(
+        (ways.len(), addresses.len()),
+        (4, together.guests.len()),
+        "{together:?}"
+    );
 }
 
 /// `read_timeout 600s` and `write_timeout 600s`: checks the committed specification instead of waiting ten minutes.
 fn check_idle_timeouts(service: &Service) {
     let agreed = service.agreed();
     let routes = agreed["route"].as_array().unwrap();
-    let route = routes.iter().find(|route| route["name"].as_str() == Some("socket-io")).unwrap();
-    for silence in ["response_timeout", "body_idle_timeout", "tunnel_idle_timeout"] {
+    let route = routes
+        .iter()
+        .find(|route| route["name"].as_str() == Some("socket-io"))
+        .unwrap();
+    for silence in [
+        "response_timeout",
+        "body_idle_timeout",
+        "tunnel_idle_timeout",
+    ] {
         assert_eq!(route[silence].as_str(), Some("10m"), "{route}");
     }
 }
@@ -114,7 +152,14 @@ async fn instances(service: &Service, path: &str) -> Vec<BTreeSet<String>> {
         let mut of_client = BTreeSet::new();
         for via in service.nodes() {
             of_client.insert(
-                service.ask(PageRequest { from, via: Some(via), ..PageRequest::of(path) }).await.instance(),
+                service
+                    .ask(PageRequest {
+                        from,
+                        via: Some(via),
+                        ..PageRequest::of(path)
+                    })
+                    .await
+                    .instance(),
             );
         }
         instances.push(of_client);
@@ -126,7 +171,9 @@ async fn instances(service: &Service, path: &str) -> Vec<BTreeSet<String>> {
 async fn every_line_of_the_meeting_service() {
     const DOMAIN: &str = "meeting.example.com";
     const UPSTREAMS: [&str; 3] = ["multiparty-1", "multiparty-2", "multiparty-3"];
-    let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else { return };
+    let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else {
+        return;
+    };
     let mut file = UncheckedLines::of("meeting.Caddyfile");
     // The instance responds with errors.
     service.set_behaviour("multiparty-3", ResponseMode::Errors);
@@ -137,21 +184,39 @@ async fn every_line_of_the_meeting_service() {
     let known_well = begun.elapsed();
 
     file.cover("meeting.example.com");
-    let to_https = service.ask(PageRequest { in_clear: true, ..PageRequest::of("/room?a=b") }).await;
+    let to_https = service
+        .ask(PageRequest {
+            in_clear: true,
+            ..PageRequest::of("/room?a=b")
+        })
+        .await;
     let location = to_https.header("location");
-    assert_eq!((to_https.status, location), (308, Some("https://meeting.example.com/room?a=b")));
+    assert_eq!(
+        (to_https.status, location),
+        (308, Some("https://meeting.example.com/room?a=b"))
+    );
 
     file.cover("encode gzip zstd");
     check_compression(&service).await;
 
     file.cover("header");
     let page = service.get("/").await;
-    for header in ["X-Forwarded-Proto {scheme}", "X-Forwarded-Host {host}", "X-Real-IP {remote_host}"] {
+    for header in [
+        "X-Forwarded-Proto {scheme}",
+        "X-Forwarded-Host {host}",
+        "X-Real-IP {remote_host}",
+    ] {
         file.cover(header);
         // These headers are meant for upstreams and useless to clients, so `adapt` warns.
         let name = header.split(' ').next().unwrap().to_lowercase();
         assert_eq!(page.header(&name), None, "{page:?}");
-        assert!(service.warnings.contains(&format!("`{name}` is set on answers")), "{}", service.warnings);
+        assert!(
+            service
+                .warnings
+                .contains(&format!("`{name}` is set on answers")),
+            "{}",
+            service.warnings
+        );
     }
 
     file.cover("handle /health");
@@ -164,13 +229,31 @@ async fn every_line_of_the_meeting_service() {
     let [one, other] = service.nodes();
     for from in 0..8 {
         let poll = "/socket.io/?EIO=4&transport=polling";
-        let opened = service.ask(PageRequest { from, via: Some(one), ..PageRequest::of(poll) }).await;
+        let opened = service
+            .ask(PageRequest {
+                from,
+                via: Some(one),
+                ..PageRequest::of(poll)
+            })
+            .await;
         let opened = String::from_utf8(opened.body).unwrap();
-        let sid = opened.split('"').nth(3).unwrap_or_else(|| panic!("no session: {opened}"));
+        let sid = opened
+            .split('"')
+            .nth(3)
+            .unwrap_or_else(|| panic!("no session: {opened}"));
         let wrong = format!("/socket.io/?EIO=4&transport=websocket&sid={sid}");
-        let answer =
-            service.ask(PageRequest { from, via: Some(other), ..PageRequest::of(&wrong) }).await.json();
-        assert_eq!(answer["code"], 3, "another transport of a known session: {answer}");
+        let answer = service
+            .ask(PageRequest {
+                from,
+                via: Some(other),
+                ..PageRequest::of(&wrong)
+            })
+            .await
+            .json();
+        assert_eq!(
+            answer["code"], 3,
+            "another transport of a known session: {answer}"
+        );
     }
     let mut guests = Guests::join(&service, "board room");
     let together = guests.together();
@@ -197,7 +280,10 @@ async fn every_line_of_the_meeting_service() {
     for _ in 0..=std::thread::available_parallelism().unwrap().get() {
         let page = service.get("/static/app.js").await;
         seen.insert(page.instance());
-        assert_eq!(page.header("cache-control"), Some("public, max-age=31536000, immutable"));
+        assert_eq!(
+            page.header("cache-control"),
+            Some("public, max-age=31536000, immutable")
+        );
         assert_eq!(page.seen("x-forwarded-proto").as_deref(), Some("https"));
     }
     assert!(seen.iter().eq(&well), "{seen:?}");
@@ -207,10 +293,29 @@ async fn every_line_of_the_meeting_service() {
     file.cover("handle");
     file.cover("lb_policy ip_hash");
     let of_clients = instances(&service, "/").await;
-    assert!(of_clients.iter().all(|instances| instances.len() == 1), "{of_clients:?}");
-    assert!(of_clients.iter().flatten().collect::<BTreeSet<_>>().into_iter().eq(&well), "{of_clients:?}");
-    assert_eq!(page.header("cache-control"), Some("no-store"), "not the one of /static/*");
-    check_headers(&|name| page.seen(name), DOMAIN, &service.client(0).to_string());
+    assert!(
+        of_clients.iter().all(|instances| instances.len() == 1),
+        "{of_clients:?}"
+    );
+    assert!(
+        of_clients
+            .iter()
+            .flatten()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .eq(&well),
+        "{of_clients:?}"
+    );
+    assert_eq!(
+        page.header("cache-control"),
+        Some("no-store"),
+        "not the one of /static/*"
+    );
+    check_headers(
+        &|name| page.seen(name),
+        DOMAIN,
+        &service.client(0).to_string(),
+    );
     file.cover("header_up X-Forwarded-Proto {scheme}");
     file.cover("header_up X-Forwarded-Host {host}");
     file.cover("header_up X-Real-IP {remote_host}");
@@ -225,7 +330,10 @@ async fn every_line_of_the_meeting_service() {
     service.wait_for_verdicts(&[("multiparty-3", "unhealthy")]);
     assert!(probes(&page) >= 2.0);
     // A verdict needs two successful probes. A new instance is probed four times as often, with 10% jitter.
-    assert!(known_well.as_secs_f64() > 30.0 / 4.0 * 0.9, "{known_well:?}");
+    assert!(
+        known_well.as_secs_f64() > 30.0 / 4.0 * 0.9,
+        "{known_well:?}"
+    );
     assert_eq!(file.0, [""; 0], "nobody has looked at these");
 }
 
@@ -233,7 +341,9 @@ async fn every_line_of_the_meeting_service() {
 async fn every_line_of_the_meeting_service_at_two_sites() {
     const DOMAIN: &str = "meet.example.org";
     const UPSTREAMS: [&str; 4] = ["gra-1", "gra-2", "sbg-1", "sbg-2"];
-    let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else { return };
+    let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else {
+        return;
+    };
     let mut file = UncheckedLines::of("meeting-ha.Caddyfile");
     file.cover("(instances)");
     file.cover("health_uri /health");
@@ -243,7 +353,12 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     // Slower than twinsite's default timeout.
     service.set_behaviour("sbg-2", ResponseMode::Slow);
     service.adapt_and_apply("meeting-ha.Caddyfile", &[]);
-    let verdicts = [("gra-1", "healthy"), ("gra-2", "healthy"), ("sbg-1", "unhealthy"), ("sbg-2", "healthy")];
+    let verdicts = [
+        ("gra-1", "healthy"),
+        ("gra-2", "healthy"),
+        ("sbg-1", "unhealthy"),
+        ("sbg-2", "healthy"),
+    ];
     service.wait_for_verdicts(&verdicts);
     let [one, other] = service.nodes();
     // A node may use a verdict later than the leader shows it.
@@ -266,11 +381,20 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
 
     // No authority is asked, so the address is unused.
     file.cover("email {$ACME_EMAIL:admin@example.com}");
-    assert!(service.warnings.contains("keeps the [[certificate]] files"), "{}", service.warnings);
+    assert!(
+        service.warnings.contains("keeps the [[certificate]] files"),
+        "{}",
+        service.warnings
+    );
 
     file.cover("http://{$DOMAIN:meeting.example.com}");
     file.cover("redir https://{host}{uri} permanent");
-    let to_https = service.ask(PageRequest { in_clear: true, ..PageRequest::of("/room?a=b") }).await;
+    let to_https = service
+        .ask(PageRequest {
+            in_clear: true,
+            ..PageRequest::of("/room?a=b")
+        })
+        .await;
     assert_eq!(
         (to_https.status, to_https.header("location")),
         (301, Some("https://meet.example.org/room?a=b"))
@@ -284,7 +408,14 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     let page = service.get("/").await;
     file.cover("-Server");
     file.cover("-Content-Security-Policy");
-    assert_eq!((page.header("server"), page.header("content-security-policy")), (None, None), "{page:?}");
+    assert_eq!(
+        (
+            page.header("server"),
+            page.header("content-security-policy")
+        ),
+        (None, None),
+        "{page:?}"
+    );
     file.cover("Strict-Transport-Security \"max-age=31536000; includeSubDomains\"");
     let strict = page.header("strict-transport-security");
     assert_eq!(strict, Some("max-age=31536000; includeSubDomains"));
@@ -293,8 +424,18 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     file.cover("import instances first");
     file.cover("lb_policy {args[0]}");
     let of_clients = instances(&service, "/").await;
-    assert!(of_clients.iter().flatten().all(|instance| *instance == first_name), "{of_clients:?}");
-    check_headers(&|name| page.seen(name), DOMAIN, &service.client(0).to_string());
+    assert!(
+        of_clients
+            .iter()
+            .flatten()
+            .all(|instance| *instance == first_name),
+        "{of_clients:?}"
+    );
+    check_headers(
+        &|name| page.seen(name),
+        DOMAIN,
+        &service.client(0).to_string(),
+    );
     file.cover("header_up X-Forwarded-For {remote_host}");
     file.cover("header_up X-Forwarded-Proto {scheme}");
     file.cover("header_up X-Forwarded-Host {host}");
@@ -335,12 +476,19 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     check_guests(&together, DOMAIN);
     for node in service.nodes() {
         let answers = |route: &str, class: &str| {
-            let name = format!("twinsite_route_answers_total{{route=\"{route}\",class=\"{class}\"}}");
+            let name =
+                format!("twinsite_route_answers_total{{route=\"{route}\",class=\"{class}\"}}");
             metric(SocketAddr::new(node, METRICS_PORT), &name).unwrap_or_default()
         };
-        assert!(answers("socket-io", "1xx") >= 2.0, "WebSockets of both ways that have some");
+        assert!(
+            answers("socket-io", "1xx") >= 2.0,
+            "WebSockets of both ways that have some"
+        );
         assert!(answers("socket-io", "2xx") < 1.0, "a poll is none");
-        assert!(answers("rest", "1xx") < 1.0, "a WebSocket is not for the rest");
+        assert!(
+            answers("rest", "1xx") < 1.0,
+            "a WebSocket is not for the rest"
+        );
     }
     guests.lose_connections();
     assert_eq!(guests.together().instance, first_name);
@@ -357,20 +505,39 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     // With its default, twinsite would have readmitted the upstream by now.
     tokio::time::sleep(Duration::from_secs(6).saturating_sub(left_out.elapsed())).await;
     let now = service.through(other, "/").await.instance();
-    assert!(now == second_name || left_out.elapsed() >= Duration::from_secs(30), "{:?}", left_out.elapsed());
+    assert!(
+        now == second_name || left_out.elapsed() >= Duration::from_secs(30),
+        "{:?}",
+        left_out.elapsed()
+    );
     file.cover("health_interval 5s");
     // Two nodes probe, up to 10% early, with extra probes after failed requests.
     let elapsed = known_well.elapsed();
     let more = probes(&service.through(one, "/").await) - probes_before;
-    assert!(more <= 2.0 * (elapsed.as_secs_f64() / 4.5 + 2.0), "{more} probes in {elapsed:?}");
+    assert!(
+        more <= 2.0 * (elapsed.as_secs_f64() / 4.5 + 2.0),
+        "{more} probes in {elapsed:?}"
+    );
 
     file.cover("lb_try_duration 2s");
-    service.lab.cluster.kill(&ProcessName::Instance(first.name.clone())).await.unwrap();
+    service
+        .lab
+        .cluster
+        .kill(&ProcessName::Instance(first.name.clone()))
+        .await
+        .unwrap();
     let silent = FullListener::at(first.address).await;
     let requested_at = Instant::now();
-    assert_eq!(service.through(one, "/").await.instance(), second_name, "another is tried");
+    assert_eq!(
+        service.through(one, "/").await.instance(),
+        second_name,
+        "another is tried"
+    );
     let waited = requested_at.elapsed();
-    assert!((1_900..10_000).contains(&waited.as_millis()), "not taken within 2 s: {waited:?}");
+    assert!(
+        (1_900..10_000).contains(&waited.as_millis()),
+        "not taken within 2 s: {waited:?}"
+    );
     drop(silent);
     assert_ne!(guests.together().instance, first_name);
     assert_eq!(file.0, [""; 0], "nobody has looked at these");
@@ -388,7 +555,9 @@ impl FullListener {
         let mut waiting = Vec::new();
         // Keep every connection that succeeds. The first timeout shows that the queue is full.
         let connect_timeout = Duration::from_millis(300);
-        while let Ok(stream) = tokio::time::timeout(connect_timeout, TcpStream::connect(address)).await {
+        while let Ok(stream) =
+            tokio::time::timeout(connect_timeout, TcpStream::connect(address)).await
+        {
             waiting.push(stream.unwrap());
         }
         Self((listener, waiting))

@@ -5,7 +5,12 @@
 //! - `sample` has the tests that `cargo xtask test` runs without an argument, and so CI: one test of each kind.
 //! - `alone` has the tests that need the machine to themselves.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod address;
 mod caddyfile;

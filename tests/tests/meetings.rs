@@ -20,7 +20,8 @@ use twinsite_lab::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_model::Profile;
 use twinsite_model::spec::ProbeKind;
 use twinsite_tests::{
-    RedisClient, SocketIo, TestCluster, count, is_strict, owner, program, require, time_limit, wait_until,
+    RedisClient, SocketIo, TestCluster, count, is_strict, owner, program, require, time_limit,
+    wait_until,
 };
 
 const PARTICIPANTS: usize = 12;
@@ -40,10 +41,28 @@ struct Setup {
 }
 
 const SETUPS: [Setup; 3] = [
-    Setup { name: "version 4", server: "4", clients: "4", probe: ProbeKind::SocketIo, instances_per_site: 2 },
-    Setup { name: "version 2", server: "2", clients: "2", probe: ProbeKind::SocketIo, instances_per_site: 2 },
+    Setup {
+        name: "version 4",
+        server: "4",
+        clients: "4",
+        probe: ProbeKind::SocketIo,
+        instances_per_site: 2,
+    },
+    Setup {
+        name: "version 2",
+        server: "2",
+        clients: "2",
+        probe: ProbeKind::SocketIo,
+        instances_per_site: 2,
+    },
     // The worst case: the probe fails when Redis does, and a site has only one instance.
-    Setup { name: "/health", server: "4", clients: "2,4", probe: ProbeKind::Http, instances_per_site: 1 },
+    Setup {
+        name: "/health",
+        server: "4",
+        clients: "2,4",
+        probe: ProbeKind::Http,
+        instances_per_site: 1,
+    },
 ];
 
 /// Renders an instance's configuration with the `node.toml` of its site, and starts the instance.
@@ -65,15 +84,27 @@ struct Service {
 impl Service {
     async fn start(programs: &SocketIo, setup: Setup) -> Self {
         let _turn = PROCESSORS.lock().await;
-        let Setup { name, server, clients, probe, instances_per_site } = setup;
+        let Setup {
+            name,
+            server,
+            clients,
+            probe,
+            instances_per_site,
+        } = setup;
         let line = format!(
             "sh -c '{START_INSTANCE}' '{}' {} --socket-io {server}",
             program().display(),
             programs.meeting()
         );
-        let meeting = MeetingProgram::Other { words: line.parse().unwrap(), folder: std::env::temp_dir() };
+        let meeting = MeetingProgram::Other {
+            words: line.parse().unwrap(),
+            folder: std::env::temp_dir(),
+        };
         let lab = TestCluster::start_as(ClusterOptions {
-            launcher: Launcher { meeting, ..Launcher::new(program()) },
+            launcher: Launcher {
+                meeting,
+                ..Launcher::new(program())
+            },
             directory: None,
             profile: Profile::Wan,
             shape: ClusterShape {
@@ -88,18 +119,32 @@ impl Service {
             lab: None,
         })
         .await;
-        let mut service = Self { name, browsers: Browsers::start(programs, &lab, clients), lab };
+        let mut service = Self {
+            name,
+            browsers: Browsers::start(programs, &lab, clients),
+            lab,
+        };
         service.wait_until_healthy();
         for number in 0..PARTICIPANTS {
-            service.browsers.run(&format!("join room-{}", number * ROOMS / PARTICIPANTS));
+            service
+                .browsers
+                .run(&format!("join room-{}", number * ROOMS / PARTICIPANTS));
         }
-        assert!(service.browsers.sync_message().iter().all(|one| one.announced.is_some()));
+        assert!(
+            service
+                .browsers
+                .sync_message()
+                .iter()
+                .all(|one| one.announced.is_some())
+        );
         service
     }
 
     fn wait_until_healthy(&self) {
         self.lab.redis_pair();
-        wait_until("the cluster is healthy", SOON, || self.lab.is_ready_for_moves());
+        wait_until("the cluster is healthy", SOON, || {
+            self.lab.is_ready_for_moves()
+        });
     }
 
     fn status(&self) -> Value {
@@ -109,7 +154,10 @@ impl Service {
     /// The participants and the token of the address, in a healthy cluster.
     fn snapshot(&mut self) -> (Vec<Participant>, Value) {
         self.wait_until_healthy();
-        (self.browsers.sync_message(), self.status()["floating_ips"][0]["owner"]["token"].clone())
+        (
+            self.browsers.sync_message(),
+            self.status()["floating_ips"][0]["owner"]["token"].clone(),
+        )
     }
 
     /// Asserts that a fault closes no WebSocket, loses no login and moves no address.
@@ -135,7 +183,11 @@ impl Service {
     }
 
     async fn kill_redis(&mut self) {
-        self.lab.cluster.kill_all(&self.redis_servers()).await.unwrap();
+        self.lab
+            .cluster
+            .kill_all(&self.redis_servers())
+            .await
+            .unwrap();
         sleep(Duration::from_secs(20)).await;
         self.browsers.sync_message();
         self.lab.start_missing();
@@ -183,7 +235,11 @@ impl Service {
         };
         let before = incarnation(&self.status());
         for process in [ProcessName::Node, ProcessName::Guardian] {
-            self.lab.cluster.terminate(&process(node.parse().unwrap())).await.unwrap();
+            self.lab
+                .cluster
+                .terminate(&process(node.parse().unwrap()))
+                .await
+                .unwrap();
         }
         self.lab.start_missing();
         self.lab.wait("the node is back", SOON, |status| {
@@ -195,7 +251,11 @@ impl Service {
     async fn upgrade(&mut self) {
         let _turn = PROCESSORS.lock().await;
         let former = owner(&self.status()).unwrap();
-        let (site, standby) = if former == "gra-1" { ("sbg", "sbg-1") } else { ("gra", "gra-1") };
+        let (site, standby) = if former == "gra-1" {
+            ("sbg", "sbg-1")
+        } else {
+            ("gra", "gra-1")
+        };
         for node in ["wit-1", standby] {
             self.survives("restart of a node without the address", async |service| {
                 service.restart_node(node).await;
@@ -211,18 +271,29 @@ impl Service {
         let (after, token_after) = self.snapshot();
         assert_eq!(token_after, token);
         for (before, after) in before.iter().zip(&after) {
-            assert_eq!((&after.meeting, after.disconnects), (&before.meeting, before.disconnects + 1));
+            assert_eq!(
+                (&after.meeting, after.disconnects),
+                (&before.meeting, before.disconnects + 1)
+            );
         }
         let longest = after.iter().map(|one| one.absence_ms).max().unwrap();
-        println!("{}: switchover and restart: all back after {longest} ms", self.name);
-        assert!(Duration::from_millis(longest) <= time_limit(Duration::from_secs(2)), "{after:?}");
+        println!(
+            "{}: switchover and restart: all back after {longest} ms",
+            self.name
+        );
+        assert!(
+            Duration::from_millis(longest) <= time_limit(Duration::from_secs(2)),
+            "{after:?}"
+        );
     }
 
     async fn log_in_20_times(&mut self) {
         let _turn = PROCESSORS.lock().await;
         for number in 0..20 {
-            self.browsers.run(&format!("login {}", number % PARTICIPANTS));
-            self.browsers.wait("the login reaches its meeting", SOON, are_together);
+            self.browsers
+                .run(&format!("login {}", number % PARTICIPANTS));
+            self.browsers
+                .wait("the login reaches its meeting", SOON, are_together);
         }
         println!("{}: 20 logins reached their meetings", self.name);
     }
@@ -230,9 +301,19 @@ impl Service {
     /// Number of sessions in Redis.
     fn sessions(&self) -> usize {
         let primary = self.lab.redis_pair();
-        let (_, address) =
-            self.lab.cluster.layout().managed_servers().find(|(node, _)| node.name == primary).unwrap();
-        RedisClient::connect(address).unwrap().ask(&["DBSIZE"]).unwrap()[1..].parse().unwrap()
+        let (_, address) = self
+            .lab
+            .cluster
+            .layout()
+            .managed_servers()
+            .find(|(node, _)| node.name == primary)
+            .unwrap();
+        RedisClient::connect(address)
+            .unwrap()
+            .ask(&["DBSIZE"])
+            .unwrap()[1..]
+            .parse()
+            .unwrap()
     }
 
     /// Kills or permanently freezes an instance, and waits until its participants are together elsewhere.
@@ -240,13 +321,21 @@ impl Service {
         self.snapshot();
         let (name, start) = (self.instance(), Instant::now());
         let process = ProcessName::Instance(name.parse().unwrap());
-        if hangs { self.lab.cluster.freeze(&process) } else { self.lab.cluster.kill(&process).await }
-            .unwrap();
+        if hangs {
+            self.lab.cluster.freeze(&process)
+        } else {
+            self.lab.cluster.kill(&process).await
+        }
+        .unwrap();
         self.browsers.wait("all are together again", limit, |all| {
             are_together(all) && all.iter().all(|one| one.instance.as_ref() != Some(&name))
         });
         let fault = if hangs { "hung" } else { "killed" };
-        println!("{}: instance {fault}: all together after {} ms", self.name, start.elapsed().as_millis());
+        println!(
+            "{}: instance {fault}: all together after {} ms",
+            self.name,
+            start.elapsed().as_millis()
+        );
         self.lab.cluster.kill(&process).await.unwrap();
         self.lab.start_missing();
     }
@@ -254,18 +343,26 @@ impl Service {
 
 /// Runs a test with the setup named `sample`. A strict run takes all setups concurrently, because the clusters mostly wait.
 fn with_setups(sample: &str, test: impl AsyncFn(&mut Service) + Sync) {
-    let Some(programs) = SocketIo::installed() else { return };
+    let Some(programs) = SocketIo::installed() else {
+        return;
+    };
     if require("redis-server").is_none() {
         return;
     }
     let (programs, test) = (&programs, &test);
     std::thread::scope(|scope| {
-        for setup in SETUPS.into_iter().filter(|setup| is_strict() || setup.name == sample) {
+        for setup in SETUPS
+            .into_iter()
+            .filter(|setup| is_strict() || setup.name == sample)
+        {
             let run = move || {
                 let runtime = tokio::runtime::Runtime::new().unwrap();
                 runtime.block_on(async { test(&mut Service::start(programs, setup).await).await });
             };
-            std::thread::Builder::new().name(setup.name.to_owned()).spawn_scoped(scope, run).unwrap();
+            std::thread::Builder::new()
+                .name(setup.name.to_owned())
+                .spawn_scoped(scope, run)
+                .unwrap();
         }
     });
 }
@@ -276,11 +373,23 @@ fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
         for _ in 0..count("TWINSITE_ROUNDS", 1) {
             service.log_in_20_times().await;
             let sessions = service.sessions();
-            service.survives("instance frozen for 5 s", async |service| service.freeze_instance()).await;
-            assert_eq!(service.sessions(), sessions + 1, "only the newcomer creates a session");
+            service
+                .survives("instance frozen for 5 s", async |service| {
+                    service.freeze_instance()
+                })
+                .await;
+            assert_eq!(
+                service.sessions(),
+                sessions + 1,
+                "only the newcomer creates a session"
+            );
             service.upgrade().await;
-            service.survives("both Redis servers killed for 20 s", Service::kill_redis).await;
-            service.survives("both Redis servers frozen for 15 s", Service::freeze_redis).await;
+            service
+                .survives("both Redis servers killed for 20 s", Service::kill_redis)
+                .await;
+            service
+                .survives("both Redis servers frozen for 15 s", Service::freeze_redis)
+                .await;
         }
     });
 }

@@ -28,9 +28,13 @@ async fn cluster() -> TestCluster {
     lab.settle_leader();
     for node in &lab.cluster.layout().nodes {
         retry("the newest format", SOON, || {
-            let response = JsonClient::at(&lab, node)
-                .call("ClusterService/GetState", json!({ "consistency": "CONSISTENCY_LOCAL" }));
-            (response["state"]["format"] == Format::NEWEST.0).then_some(()).ok_or(response.to_string())
+            let response = JsonClient::at(&lab, node).call(
+                "ClusterService/GetState",
+                json!({ "consistency": "CONSISTENCY_LOCAL" }),
+            );
+            (response["state"]["format"] == Format::NEWEST.0)
+                .then_some(())
+                .ok_or(response.to_string())
         });
     }
     lab
@@ -69,19 +73,42 @@ struct JsonClient<'a> {
 
 impl<'a> JsonClient<'a> {
     fn at(lab: &'a TestCluster, node: &'a NodeLayout) -> Self {
-        Self { lab, node, identity: "operator" }
+        Self {
+            lab,
+            node,
+            identity: "operator",
+        }
     }
 
     fn curl(&self, method: &str) -> Command {
         let mut curl = Command::new("curl");
-        curl.current_dir(self.lab.cluster.directory()).args(["-sSN", "--noproxy", "*", "--cacert", "ca.pem"]);
-        curl.args(["--cert", &format!("{}.pem", self.identity), "--key", &format!("{}.key", self.identity)]);
-        curl.arg(format!("https://{}/twinsite.v1.{method}", self.lab.cluster.layout().api(self.node)));
+        curl.current_dir(self.lab.cluster.directory()).args([
+            "-sSN",
+            "--noproxy",
+            "*",
+            "--cacert",
+            "ca.pem",
+        ]);
+        curl.args([
+            "--cert",
+            &format!("{}.pem", self.identity),
+            "--key",
+            &format!("{}.key", self.identity),
+        ]);
+        curl.arg(format!(
+            "https://{}/twinsite.v1.{method}",
+            self.lab.cluster.layout().api(self.node)
+        ));
         curl
     }
 
     /// Returns the lines of a response up to the first one that `is_last` accepts, and then disconnects.
-    fn stream(&self, method: &str, request: Value, is_last: impl FnMut(&Value) -> bool) -> Vec<Value> {
+    fn stream(
+        &self,
+        method: &str,
+        request: Value,
+        is_last: impl FnMut(&Value) -> bool,
+    ) -> Vec<Value> {
         let mut curl = self.curl(method);
         curl.args(["--json", &request.to_string(), "--max-time", "90"]);
         json_lines(curl, is_last)
@@ -94,7 +121,11 @@ impl<'a> JsonClient<'a> {
     #[track_caller]
     fn ok(&self, method: &str, request: Value) -> Value {
         let response = self.call(method, request);
-        assert!(response["error"].is_null(), "{method} at {}: {response}", self.node.name);
+        assert!(
+            response["error"].is_null(),
+            "{method} at {}: {response}",
+            self.node.name
+        );
         response
     }
 
@@ -102,7 +133,11 @@ impl<'a> JsonClient<'a> {
     #[track_caller]
     fn refused(&self, reason: &str, method: &str, request: Value) -> Value {
         let mut response = self.call(method, request);
-        assert_eq!(response["error"]["reason"], reason, "{method} at {}: {response}", self.node.name);
+        assert_eq!(
+            response["error"]["reason"], reason,
+            "{method} at {}: {response}",
+            self.node.name
+        );
         response["error"].take()
     }
 

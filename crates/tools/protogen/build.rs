@@ -22,13 +22,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (name, source) in SOURCES {
         let source = root.join("twinsite").join(source);
         let mut files = if source.is_dir() {
-            fs::read_dir(source)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?
+            fs::read_dir(source)?
+                .map(|entry| Ok(entry?.path()))
+                .collect::<std::io::Result<_>>()?
         } else {
             vec![source]
         };
         files.sort();
         let mut compiler = protox::Compiler::new([root])?;
-        compiler.include_source_info(true).include_imports(true).open_files(files)?;
+        compiler
+            .include_source_info(true)
+            .include_imports(true)
+            .open_files(files)?;
         fs::write(folder.join(name), compiler.encode_file_descriptor_set())?;
     }
     Ok(())

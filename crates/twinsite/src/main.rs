@@ -1,6 +1,11 @@
 //! twinsite: a high-availability controller for services that run at two sites.
 
 fn main() -> std::process::ExitCode {
-    let version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("TWINSITE_COMMIT"), ")");
+    let version = concat!(
+        env!("CARGO_PKG_VERSION"),
+        " (",
+        env!("TWINSITE_COMMIT"),
+        ")"
+    );
     twinsite_cli::run(version, twinsite_cli::commands::run)
 }

@@ -37,9 +37,17 @@ enum CloseKind {
 
 impl LabFixture {
     fn start(environment: &[(&str, &str)]) -> Self {
-        let layout =
-            Layout::on(NetworkMode::Lab, 0, Profile::Wan, &ClusterShape::default(), StoreChoice::Embedded);
-        Self { lab: PersistentLab::up("connections", &[], environment), layout }
+        let layout = Layout::on(
+            NetworkMode::Lab,
+            0,
+            Profile::Wan,
+            &ClusterShape::default(),
+            StoreChoice::Embedded,
+        );
+        Self {
+            lab: PersistentLab::up("connections", &[], environment),
+            layout,
+        }
     }
 
     /// Runs a closure in the clients' namespace.
@@ -88,7 +96,10 @@ fn listen(mut stream: TcpStream, timeout: Duration) -> (Vec<u8>, Option<CloseKin
                 return (heard, Some(CloseKind::Reset));
             }
             Err(error) => assert!(
-                matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted),
+                matches!(
+                    error.kind(),
+                    ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
+                ),
                 "{error}"
             ),
         }
@@ -102,23 +113,31 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     if !lab_is_possible() {
         return;
     }
-    for (setting, end, timeout) in
-        [("on", Some(CloseKind::Reset), time_limit(RESET_MAX)), ("off", None, RESET_MAX)]
-    {
+    for (setting, end, timeout) in [
+        ("on", Some(CloseKind::Reset), time_limit(RESET_MAX)),
+        ("off", None, RESET_MAX),
+    ] {
         let running = LabFixture::start(&[("TWINSITE_TICKLE_ACKS", setting)]);
         let lost = running.lab.owner();
         let participant = running.participant(0);
-        running.lab.wait_for_replicated_connections(&running.layout, &lost);
+        running
+            .lab
+            .wait_for_replicated_connections(&running.layout, &lost);
         running.lab.done("cut", &[&lost]);
         let cut = Instant::now();
         let listening = thread::spawn(move || {
             let heard = listen(participant, timeout);
             (heard.1, cut.elapsed())
         });
-        running.lab.wait("another owner", |status| owner(status).is_some_and(|owner| owner != lost));
+        running.lab.wait("another owner", |status| {
+            owner(status).is_some_and(|owner| owner != lost)
+        });
         let owned = cut.elapsed();
         let (ended, after) = listening.join().unwrap();
-        assert_eq!(ended, end, "tickle ACKs are {setting}; owned after {owned:?}, ended after {after:?}");
+        assert_eq!(
+            ended, end,
+            "tickle ACKs are {setting}; owned after {owned:?}, ended after {after:?}"
+        );
         println!("tickle ACKs {setting}: owned after {owned:?}, noticed after {after:?}");
     }
 }
@@ -131,10 +150,20 @@ fn a_participant_is_notified_of_a_planned_move() {
         return;
     }
     let running = LabFixture::start(&[]);
-    let to = if running.lab.owner().starts_with("gra") { "sbg-1" } else { "gra-1" };
+    let to = if running.lab.owner().starts_with("gra") {
+        "sbg-1"
+    } else {
+        "gra-1"
+    };
     let config = running.lab.directory().join(to).join("node.toml");
-    fs::write(&config, format!("keep_connections = \"0s\"\n{}", fs::read_to_string(&config).unwrap()))
-        .unwrap();
+    fs::write(
+        &config,
+        format!(
+            "keep_connections = \"0s\"\n{}",
+            fs::read_to_string(&config).unwrap()
+        ),
+    )
+    .unwrap();
     let is_ready = || running.lab.ask(&["switchover", "--to", to, "--plan"]).code == 0;
     running.lab.done("kill", &[to]);
     wait_until("the node's last report has expired", SOON, || !is_ready());
@@ -142,13 +171,18 @@ fn a_participant_is_notified_of_a_planned_move() {
     wait_until("the node is ready", SOON, is_ready);
     let participant = running.participant(0);
     let listening = thread::spawn(move || listen(participant, SOON));
-    running.lab.ask(&["switchover", "--to", to]).assert_success();
+    running
+        .lab
+        .ask(&["switchover", "--to", to])
+        .assert_success();
     let (heard, end) = listening.join().unwrap();
     assert!(heard.ends_with(&SERVICE_RESTART), "{heard:x?}");
     assert_eq!(end, Some(CloseKind::Finished), "no connection was cut off");
-    running.lab.wait("the other site owns the address", |status| {
-        owner(status).is_some_and(|owner| owner.starts_with(to))
-    });
+    running
+        .lab
+        .wait("the other site owns the address", |status| {
+            owner(status).is_some_and(|owner| owner.starts_with(to))
+        });
 }
 
 /// A host outside the cluster has the address. The conflict is reported with its hardware address, and has no other effect.
@@ -161,16 +195,29 @@ fn an_address_conflict_is_reported() {
     let owner = running.lab.owner();
     let outsider = running.layout.instances[0].name.to_string();
     let floating = format!("{}/32", running.layout.floating.ip());
-    let hardware = running.lab.run_on(&outsider, "cat /sys/class/net/eth0/address").trim().to_owned();
-    running.lab.run_on(&outsider, &format!("ip address add {floating} dev eth0"));
-    // A conflict is detected at the next probe, or when a node acquires the address, as here.
-    let to = if owner.starts_with("gra") { "sbg" } else { "gra" };
-    let moved = running.lab.ask(&["switchover", "--to", to]);
+    let hardware = running
+        .lab
+        .run_on(&outsider, "cat /sys/class/net/eth0/address")
+        .trim()
+        .to_owned();
     running
         .lab
-        .wait("the foreign host is found", |status| status["floating_ips"][0]["stranger"] == *hardware);
+        .run_on(&outsider, &format!("ip address add {floating} dev eth0"));
+    // A conflict is detected at the next probe, or when a node acquires the address, as here.
+    let to = if owner.starts_with("gra") {
+        "sbg"
+    } else {
+        "gra"
+    };
+    let moved = running.lab.ask(&["switchover", "--to", to]);
+    running.lab.wait("the foreign host is found", |status| {
+        status["floating_ips"][0]["stranger"] == *hardware
+    });
     let output = running.lab.ask(&["status"]).out;
-    assert!(output.contains("CONFLICT") && output.contains(&hardware), "{output}; {moved:?}");
+    assert!(
+        output.contains("CONFLICT") && output.contains(&hardware),
+        "{output}; {moved:?}"
+    );
 }
 
 mod sample {
@@ -188,19 +235,37 @@ mod sample {
                 return;
             }
             let files = getrlimit(Resource::Nofile);
-            setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+            setrlimit(
+                Resource::Nofile,
+                Rlimit {
+                    current: files.maximum,
+                    ..files
+                },
+            )
+            .unwrap();
 
             let running = LabFixture::start(&[]);
             let busy = running.lab.owner();
-            let _participants: Vec<_> = (0..CONNECTIONS).map(|number| running.participant(number)).collect();
+            let _participants: Vec<_> = (0..CONNECTIONS)
+                .map(|number| running.participant(number))
+                .collect();
 
             running.lab.done("cut", &[&busy]);
-            running.lab.wait("another owner", |status| owner(status).is_some_and(|owner| owner != busy));
-            let sockets = format!("ss --tcp --no-header state established src {}", running.layout.floating);
-            wait_until("the connections are closed", SOON, || running.lab.run_on(&busy, &sockets).is_empty());
+            running.lab.wait("another owner", |status| {
+                owner(status).is_some_and(|owner| owner != busy)
+            });
+            let sockets = format!(
+                "ss --tcp --no-header state established src {}",
+                running.layout.floating
+            );
+            wait_until("the connections are closed", SOON, || {
+                running.lab.run_on(&busy, &sockets).is_empty()
+            });
 
             running.lab.done("cut", &[&busy, "--heal"]);
-            running.lab.wait("the former owner", |status| is_reporting(status, &busy));
+            running
+                .lab
+                .wait("the former owner", |status| is_reporting(status, &busy));
         }
     }
 }

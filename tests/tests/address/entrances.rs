@@ -21,8 +21,14 @@ fn instance(address: SocketAddr, room: &str) -> Option<String> {
     );
     stream.write_all(request.as_bytes()).ok()?;
     let mut reader = BufReader::new(stream);
-    reader.fill_buf().ok().filter(|head| head.starts_with(b"HTTP/1.1 101"))?;
-    let mut words = reader.split(b'"').map_while(Result::ok).skip_while(|word| word != b"instance");
+    reader
+        .fill_buf()
+        .ok()
+        .filter(|head| head.starts_with(b"HTTP/1.1 101"))?;
+    let mut words = reader
+        .split(b'"')
+        .map_while(Result::ok)
+        .skip_while(|word| word != b"instance");
     String::from_utf8(words.nth(2)?).ok()
 }
 
@@ -46,8 +52,10 @@ async fn a_second_entrance_follows_the_active_site_and_outlives_it() {
     let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     let layout = lab.cluster.layout().clone();
     // The nodes dial this network directly, and not through the links between the sites.
-    let (first, second) =
-        (layout.floating, SocketAddr::from(([127, layout.block, 200, 1], layout.floating.port())));
+    let (first, second) = (
+        layout.floating,
+        SocketAddr::from(([127, layout.block, 200, 1], layout.floating.port())),
+    );
     let entrance = format!(
         "[[floating_ip]]\nname = 'second'\njoins = 'public'\naddress = '{}'\nprovider = 'fixed'\nnode = 'sbg-1'\n",
         second.ip()
@@ -63,15 +71,19 @@ async fn a_second_entrance_follows_the_active_site_and_outlives_it() {
 
     let mut open = TcpStream::connect(second).unwrap();
     open.set_read_timeout(Some(SOON)).unwrap();
-    lab.ask(&["switchover", "--to", "gra", "--empty", "--within", "1s"]).assert_success();
-    assert!(
-        open.read(&mut [0])
-            .map_or_else(|error| error.kind() == ErrorKind::ConnectionReset, |length| length == 0)
-    );
-    let is_refused =
-        || TcpStream::connect(second).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+    lab.ask(&["switchover", "--to", "gra", "--empty", "--within", "1s"])
+        .assert_success();
+    assert!(open.read(&mut [0]).map_or_else(
+        |error| error.kind() == ErrorKind::ConnectionReset,
+        |length| length == 0
+    ));
+    let is_refused = || {
+        TcpStream::connect(second).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
     wait_until("the refusal", SOON, is_refused);
-    let status = lab.wait("the alarm", SOON, |status| status["alarms"][0]["name"] == "entrance-closed");
+    let status = lab.wait("the alarm", SOON, |status| {
+        status["alarms"][0]["name"] == "entrance-closed"
+    });
     assert_eq!(status["headline"]["severity"], "warning", "{status:#}");
     assert!(lab.ask(&["status"]).out.contains("CLOSED"));
     lab.ask(&["switchover", "--return"]).assert_success();
@@ -79,23 +91,43 @@ async fn a_second_entrance_follows_the_active_site_and_outlives_it() {
 
     // An address that is in place already is no error.
     for _ in 0..2 {
-        lab.wait("the readiness", SOON, |status| status["floating_ips"][0]["failover"]["possible"] == true);
-        lab.ask(&["switchover", "--to", "sbg", "--empty", "--within", "1s", "--json"])
-            .assert_success()
-            .json();
+        lab.wait("the readiness", SOON, |status| {
+            status["floating_ips"][0]["failover"]["possible"] == true
+        });
+        lab.ask(&[
+            "switchover",
+            "--to",
+            "sbg",
+            "--empty",
+            "--within",
+            "1s",
+            "--json",
+        ])
+        .assert_success()
+        .json();
     }
     assert_both_lead_to("sbg", [first, second]);
-    assert!(lab.ask(&["status"]).out.contains("both entrances are at sbg"));
+    assert!(
+        lab.ask(&["status"])
+            .out
+            .contains("both entrances are at sbg")
+    );
     lab.ask(&["switchover", "--return"]).assert_success();
     let status = lab.wait("the return", SOON, is_good);
     assert!(owner(&status).unwrap().starts_with("gra"), "{status:#}");
 
-    let lost: Vec<_> = layout.nodes_at(&layout.sites[0]).map(|node| TestCluster::node(&node.name)).collect();
+    let lost: Vec<_> = layout
+        .nodes_at(&layout.sites[0])
+        .map(|node| TestCluster::node(&node.name))
+        .collect();
     lab.cluster.kill_all(&lost).await.unwrap();
     // Only the nodes are lost, so a room that begins at once stays at an instance of gra.
     let mut rooms = 0..;
     wait_until("the other site", SOON, || {
-        assert!(TcpStream::connect(second).is_ok(), "the second entrance never refuses");
+        assert!(
+            TcpStream::connect(second).is_ok(),
+            "the second entrance never refuses"
+        );
         instance(second, &format!("later{}", rooms.next().unwrap()))
             .is_some_and(|name| name.starts_with("sbg"))
     });

@@ -33,12 +33,19 @@ pub(crate) struct ExecProvider {
 
 impl ExecProvider {
     /// `route` gets the name of the server to which the address moves.
-    pub(crate) fn start(folder: &Path, delay: Duration, route: impl Fn(&str) + Send + 'static) -> Self {
+    pub(crate) fn start(
+        folder: &Path,
+        delay: Duration,
+        route: impl Fn(&str) + Send + 'static,
+    ) -> Self {
         let program = folder.join("provider");
         fs::write(&program, SCRIPT).unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
-        let (wanted, at) = (program.with_extension("wanted"), program.with_extension("at"));
+        let (wanted, at) = (
+            program.with_extension("wanted"),
+            program.with_extension("at"),
+        );
         let turn = Arc::new(Mutex::new(()));
         let (stopped, own_turn) = (Arc::clone(&stop), Arc::clone(&turn));
         let thread = std::thread::spawn(move || {
@@ -53,12 +60,20 @@ impl ExecProvider {
                 sleep(Duration::from_millis(20));
             }
         });
-        Self { program, stop, turn, thread: Some(thread) }
+        Self {
+            program,
+            stop,
+            turn,
+            thread: Some(thread),
+        }
     }
 
     /// Lets a node call this provider.
     pub(crate) fn add_to(&self, node_toml: &Path) {
-        let section = format!("\n[provider.exec]\nprogram = \"{}\"\n", self.program.display());
+        let section = format!(
+            "\n[provider.exec]\nprogram = \"{}\"\n",
+            self.program.display()
+        );
         fs::write(node_toml, fs::read_to_string(node_toml).unwrap() + &section).unwrap();
     }
 
@@ -69,7 +84,10 @@ impl ExecProvider {
 
     /// Returns the time since the last change of the route.
     pub(crate) fn route_age(&self) -> Duration {
-        let changed = fs::metadata(self.program.with_extension("at")).unwrap().modified().unwrap();
+        let changed = fs::metadata(self.program.with_extension("at"))
+            .unwrap()
+            .modified()
+            .unwrap();
         SystemTime::now().duration_since(changed).unwrap()
     }
 }

@@ -23,13 +23,39 @@ impl Host {
         if !lab_is_possible() {
             return None;
         }
-        let shape = ClusterShape { family, ..ClusterShape::default() };
-        let layout = |block| Layout::on(NetworkMode::Lab, block, Profile::Lan, &shape, StoreChoice::Embedded);
+        let shape = ClusterShape {
+            family,
+            ..ClusterShape::default()
+        };
+        let layout = |block| {
+            Layout::on(
+                NetworkMode::Lab,
+                block,
+                Profile::Lan,
+                &shape,
+                StoreChoice::Embedded,
+            )
+        };
         let namespace = format!("twhost{}-{name}", std::process::id());
         ip(&["netns", "add", &namespace]);
-        let host = Self { namespace, node: LoneNode::of(layout), guardian: None };
+        let host = Self {
+            namespace,
+            node: LoneNode::of(layout),
+            guardian: None,
+        };
         ip(&["-n", &host.namespace, "link", "set", "lo", "up"]);
-        ip(&["-n", &host.namespace, "link", "add", "eth0", "type", "veth", "peer", "name", "switch"]);
+        ip(&[
+            "-n",
+            &host.namespace,
+            "link",
+            "add",
+            "eth0",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "switch",
+        ]);
         for interface in ["eth0", "switch"] {
             ip(&["-n", &host.namespace, "link", "set", interface, "up"]);
         }
@@ -43,7 +69,15 @@ impl Host {
     fn give(&self, address: IpAddr, interface: &str) {
         let network = if address.is_ipv4() { 16 } else { 64 };
         let address = format!("{address}/{network}");
-        let arguments = ["-n", &self.namespace, "address", "add", &address, "dev", interface];
+        let arguments = [
+            "-n",
+            &self.namespace,
+            "address",
+            "add",
+            &address,
+            "dev",
+            interface,
+        ];
         ip(&[&arguments[..], if network == 64 { &["nodad"] } else { &[] }].concat());
     }
 
@@ -52,7 +86,10 @@ impl Host {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace]);
         if !without.is_empty() {
-            let list: Vec<_> = without.iter().map(|capability| format!("-{capability}")).collect();
+            let list: Vec<_> = without
+                .iter()
+                .map(|capability| format!("-{capability}"))
+                .collect();
             let list = list.join(",");
             command.args(["setpriv", "--bounding-set", &list, "--inh-caps", &list]);
         }
@@ -74,7 +111,15 @@ impl Host {
 
     fn check(&self, without: &[&str]) -> CommandOutput {
         let config = self.node.path("node.toml").display().to_string();
-        run_command(self.command(without, &[&program().display().to_string(), "check", "--config", &config]))
+        run_command(self.command(
+            without,
+            &[
+                &program().display().to_string(),
+                "check",
+                "--config",
+                &config,
+            ],
+        ))
     }
 
     fn end_guardian(&mut self) {
@@ -87,10 +132,18 @@ impl Host {
     #[track_caller]
     fn is_untouched(&self) {
         let floating = self.node.layout.floating.ip().to_string();
-        let shown = run_command(self.command(&[], &["ip", "-oneline", "address", "show", "dev", "eth0"]));
-        assert!(!shown.out.contains(&format!("{floating}/")), "{}", shown.out);
+        let shown =
+            run_command(self.command(&[], &["ip", "-oneline", "address", "show", "dev", "eth0"]));
+        assert!(
+            !shown.out.contains(&format!("{floating}/")),
+            "{}",
+            shown.out
+        );
         if require("nft").is_some() {
-            assert_eq!(run_command(self.command(&[], &["nft", "list", "ruleset"])).out, "");
+            assert_eq!(
+                run_command(self.command(&[], &["nft", "list", "ruleset"])).out,
+                ""
+            );
         }
     }
 }
@@ -111,35 +164,63 @@ fn ip(arguments: &[&str]) {
 #[test]
 fn a_missing_interface() {
     for family in [Family::Ipv4, Family::Ipv6] {
-        let Some(mut host) = Host::new("interface", family) else { return };
-        host.node.replace("cluster.toml", "interface = \"eth0\"", "interface = \"eth7\"");
+        let Some(mut host) = Host::new("interface", family) else {
+            return;
+        };
+        host.node.replace(
+            "cluster.toml",
+            "interface = \"eth0\"",
+            "interface = \"eth7\"",
+        );
         let floating = host.node.layout.floating.ip().to_string();
-        let wanted = [&*floating, "no interface `eth7`", "`ip link` lists what it has"];
+        let wanted = [
+            &*floating,
+            "no interface `eth7`",
+            "`ip link` lists what it has",
+        ];
         host.run(&[]).assert_one_line(&wanted);
         host.is_untouched();
         let checked = host.check(&[]);
-        assert!(checked.code == 1 && checked.out.contains("no interface `eth7`"), "{checked:?}");
+        assert!(
+            checked.code == 1 && checked.out.contains("no interface `eth7`"),
+            "{checked:?}"
+        );
     }
 }
 
 #[test]
 fn an_address_that_is_on_another_interface_already() {
-    let Some(mut host) = Host::new("twice", Family::Ipv4) else { return };
+    let Some(mut host) = Host::new("twice", Family::Ipv4) else {
+        return;
+    };
     host.give(host.node.layout.floating.ip(), "lo");
-    host.run(&[]).assert_one_line(&["10.88.0.10", "another interface of this host", "remove it there"]);
+    host.run(&[]).assert_one_line(&[
+        "10.88.0.10",
+        "another interface of this host",
+        "remove it there",
+    ]);
     let checked = host.check(&[]);
-    assert!(checked.out.contains("10.88.0.10 is on this host now"), "{checked:?}");
+    assert!(
+        checked.out.contains("10.88.0.10 is on this host now"),
+        "{checked:?}"
+    );
 }
 
 #[test]
 fn capabilities_that_are_missing() {
     for family in [Family::Ipv4, Family::Ipv6] {
-        let Some(mut host) = Host::new("caps", family) else { return };
+        let Some(mut host) = Host::new("caps", family) else {
+            return;
+        };
         for (missing, name) in [("net_admin", "CAP_NET_ADMIN"), ("net_raw", "CAP_NET_RAW")] {
-            host.run(&[missing]).assert_one_line(&["not allowed", "CAP_NET_ADMIN and CAP_NET_RAW"]);
+            host.run(&[missing])
+                .assert_one_line(&["not allowed", "CAP_NET_ADMIN and CAP_NET_RAW"]);
             host.is_untouched();
             let checked = host.check(&[missing]);
-            assert!(checked.out.contains(&format!("this process has no {name}")), "{checked:?}");
+            assert!(
+                checked.out.contains(&format!("this process has no {name}")),
+                "{checked:?}"
+            );
         }
     }
 }
@@ -148,23 +229,51 @@ fn capabilities_that_are_missing() {
 #[test]
 fn an_address_that_another_host_has() {
     for family in [Family::Ipv4, Family::Ipv6] {
-        let Some(host) = Host::new("other", family) else { return };
+        let Some(host) = Host::new("other", family) else {
+            return;
+        };
         let other = format!("{}-b", host.namespace);
         ip(&["netns", "add", &other]);
-        ip(&["-n", &host.namespace, "link", "set", "switch", "netns", &other]);
+        ip(&[
+            "-n",
+            &host.namespace,
+            "link",
+            "set",
+            "switch",
+            "netns",
+            &other,
+        ]);
         ip(&["-n", &other, "link", "set", "switch", "up"]);
-        let floating =
-            format!("{}/{}", host.node.layout.floating.ip(), if family == Family::Ipv4 { 16 } else { 64 });
-        let nodad: &[&str] = if family == Family::Ipv6 { &["nodad"] } else { &[] };
-        ip(&[&["-n", &other, "address", "add", &floating, "dev", "switch"], nodad].concat());
+        let floating = format!(
+            "{}/{}",
+            host.node.layout.floating.ip(),
+            if family == Family::Ipv4 { 16 } else { 64 }
+        );
+        let nodad: &[&str] = if family == Family::Ipv6 {
+            &["nodad"]
+        } else {
+            &[]
+        };
+        ip(&[
+            &["-n", &other, "address", "add", &floating, "dev", "switch"],
+            nodad,
+        ]
+        .concat());
         let mut cat = Command::new("ip");
-        cat.args(["netns", "exec", &other, "cat", "/sys/class/net/switch/address"]);
+        cat.args([
+            "netns",
+            "exec",
+            &other,
+            "cat",
+            "/sys/class/net/switch/address",
+        ]);
         let hardware = run_command(cat).out.trim().to_owned();
         let deadline = Instant::now() + SOON;
         loop {
             let checked = host.check(&[]);
-            if checked.out.contains(&format!("answered for by the host with the hardware address {hardware}"))
-            {
+            if checked.out.contains(&format!(
+                "answered for by the host with the hardware address {hardware}"
+            )) {
                 break;
             }
             // The link has only just come up.

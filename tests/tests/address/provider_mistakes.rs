@@ -13,27 +13,50 @@ const SOON: Duration = Duration::from_secs(60);
 const NODES: [&str; 5] = ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"];
 
 /// Starts the simulator in the clients' namespace, which all hosts reach. Returns it with its runtime.
-fn start_simulator(lab: &PersistentLab, api: SimulatedProvider) -> (Simulator, tokio::runtime::Runtime) {
+fn start_simulator(
+    lab: &PersistentLab,
+    api: SimulatedProvider,
+) -> (Simulator, tokio::runtime::Runtime) {
     let server = |number| {
-        format!("[[server]]\nname = '192.0.2.{number}'\nip = '192.0.2.{number}'\nnumber = {number}\n")
+        format!(
+            "[[server]]\nname = '192.0.2.{number}'\nip = '192.0.2.{number}'\nnumber = {number}\n"
+        )
     };
     let rest = "[[address]]\nblock = '198.51.100.7'\nrouted_to = '192.0.2.5'\n\
         [[ovh.key]]\napplication_key = 'AK'\napplication_secret = 'AS'\nconsumer_key = 'right'\n\
         [[ovh.key]]\napplication_key = 'AK'\napplication_secret = 'AS'\nconsumer_key = 'wrong'\nexpires_after = '1ms'\n\
         [robot]\npassword = 'right'\n";
-    let mut config: Config =
-        format!("time_scale = 20\n{}{rest}", [1, 2, 3, 4, 5].map(server).concat()).parse().unwrap();
+    let mut config: Config = format!(
+        "time_scale = 20\n{}{rest}",
+        [1, 2, 3, 4, 5].map(server).concat()
+    )
+    .parse()
+    .unwrap();
     in_namespace(&lab.namespace("clients"), move || {
         let shown = std::process::Command::new("ip")
             .args(["-oneline", "-4", "address", "show", "br0"])
             .output()
             .unwrap();
         let shown = String::from_utf8(shown.stdout).unwrap();
-        let gateway = shown.split_whitespace().nth(3).unwrap().split('/').next().unwrap();
+        let gateway = shown
+            .split_whitespace()
+            .nth(3)
+            .unwrap()
+            .split('/')
+            .next()
+            .unwrap();
         config.listen = SocketAddr::new(gateway.parse().unwrap(), 0);
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        (runtime.block_on(Simulator::start(api, config, None)).unwrap(), runtime)
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        (
+            runtime
+                .block_on(Simulator::start(api, config, None))
+                .unwrap(),
+            runtime,
+        )
     })
 }
 
@@ -45,8 +68,11 @@ fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
     }
     spec.floating_ips.truncate(1);
     let mut ip = spec.floating_ips[0].clone();
-    (ip.name, ip.address, ip.ports) =
-        ("routed".parse().unwrap(), "198.51.100.7".parse().unwrap(), vec![8080]);
+    (ip.name, ip.address, ip.ports) = (
+        "routed".parse().unwrap(),
+        "198.51.100.7".parse().unwrap(),
+        vec![8080],
+    );
     (ip.provider, ip.interface) = (provider, Some("lo".to_owned().try_into().unwrap()));
     spec.floating_ips.push(ip);
     lab.apply(&spec);
@@ -56,8 +82,11 @@ fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
 #[track_caller]
 fn wait_for_nodes(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> bool) {
     lab.wait(what, |status| {
-        let routed =
-            status["floating_ips"].as_array().into_iter().flatten().find(|ip| ip["name"] == "routed");
+        let routed = status["floating_ips"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|ip| ip["name"] == "routed");
         routed
             .and_then(|ip| ip["provider"].as_array())
             .is_some_and(|nodes| nodes.len() == 5 && nodes.iter().all(&wanted))
@@ -85,7 +114,13 @@ fn mistakes_cost_no_move(api: SimulatedProvider, provider: ProviderKind, keys: &
             api.as_str(),
             simulator.url()
         );
-        write(&file, &format!("{}\n{section}", fs::read_to_string(lab.directory().join(&file)).unwrap()));
+        write(
+            &file,
+            &format!(
+                "{}\n{section}",
+                fs::read_to_string(lab.directory().join(&file)).unwrap()
+            ),
+        );
         lab.done("kill", &[node]);
         lab.done("start", &[node]);
     }
@@ -96,34 +131,63 @@ fn mistakes_cost_no_move(api: SimulatedProvider, provider: ProviderKind, keys: &
         failure(node).contains("assword") || failure(node).contains("expired")
     });
     if api == SimulatedProvider::HetznerRobot {
-        assert_eq!(simulator.view().calls, 5, "each host has tried the password once");
+        assert_eq!(
+            simulator.view().calls,
+            5,
+            "each host has tried the password once"
+        );
     }
     let rejected = simulator.view().refused;
     write("secret", "right");
-    wait_for_nodes(&lab, "the wrong server is reported", |node| failure(node).contains("203.0.113."));
-    retry("a rejected move", SOON, || if simulator.view().refused > rejected { Ok(()) } else { Err("none") });
+    wait_for_nodes(&lab, "the wrong server is reported", |node| {
+        failure(node).contains("203.0.113.")
+    });
+    retry("a rejected move", SOON, || {
+        if simulator.view().refused > rejected {
+            Ok(())
+        } else {
+            Err("none")
+        }
+    });
     apply(&lab, provider, "192.0.2");
-    wait_for_nodes(&lab, "the first move", |node| node["node"].is_string() && node["trouble"].is_null());
-    let is_at_sbg_1 = simulator.view().tasks[0].to.as_ref().is_some_and(|to| to.as_str() == "192.0.2.3");
+    wait_for_nodes(&lab, "the first move", |node| {
+        node["node"].is_string() && node["trouble"].is_null()
+    });
+    let is_at_sbg_1 = simulator.view().tasks[0]
+        .to
+        .as_ref()
+        .is_some_and(|to| to.as_str() == "192.0.2.3");
     let other = if is_at_sbg_1 { "gra-1" } else { "sbg-1" };
     retry("a switchover", SOON, || {
         let output = lab.ask(&["switchover", "--ip", "routed", "--to", other]);
         // The lab's network has no route to this address, so no node can verify it from outside.
-        if output.out.contains("unverified") { Ok(()) } else { Err(output.out + &output.err) }
+        if output.out.contains("unverified") {
+            Ok(())
+        } else {
+            Err(output.out + &output.err)
+        }
     });
-    wait_for_nodes(&lab, "the second move", |node| node["node"] == other && node["busy"] == false);
-    assert_eq!((simulator.view().tasks.len(), simulator.view().over_limit), (2, 0));
+    wait_for_nodes(&lab, "the second move", |node| {
+        node["node"] == other && node["busy"] == false
+    });
+    assert_eq!(
+        (simulator.view().tasks.len(), simulator.view().over_limit),
+        (2, 0)
+    );
 }
 
 #[test]
 fn an_expired_key_and_a_wrong_server_cost_no_move_at_ovh() {
-    let keys =
-        "application_key = 'AK'\napplication_secret_file = '../application'\nconsumer_key_file = '../secret'";
+    let keys = "application_key = 'AK'\napplication_secret_file = '../application'\nconsumer_key_file = '../secret'";
     mistakes_cost_no_move(SimulatedProvider::Ovh, ProviderKind::Ovh, keys);
 }
 
 #[test]
 fn a_wrong_password_and_a_wrong_server_cost_no_move_at_hetzner() {
     let keys = "user = '#ws+simulator'\npassword_file = '../secret'";
-    mistakes_cost_no_move(SimulatedProvider::HetznerRobot, ProviderKind::HetznerRobot, keys);
+    mistakes_cost_no_move(
+        SimulatedProvider::HetznerRobot,
+        ProviderKind::HetznerRobot,
+        keys,
+    );
 }

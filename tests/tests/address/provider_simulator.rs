@@ -23,13 +23,31 @@ impl Simulator {
     fn start(provider: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut command = Command::new(program());
-        command.args(["simulate-provider", provider, "--listen", "127.0.0.1:0", "--json", "--directory"]);
-        command.arg(folder.path()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.args([
+            "simulate-provider",
+            provider,
+            "--listen",
+            "127.0.0.1:0",
+            "--json",
+            "--directory",
+        ]);
+        command
+            .arg(folder.path())
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut process = command.spawn().unwrap();
         let mut line = String::new();
-        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let startup_info = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
-        Self { process, folder, startup_info }
+        BufReader::new(process.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let startup_info =
+            serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
+        Self {
+            process,
+            folder,
+            startup_info,
+        }
     }
 
     fn ask(&self, arguments: &[&str]) -> CommandOutput {
@@ -57,23 +75,41 @@ fn faults_are_injected_shown_and_cleared_from_the_cli() {
         let simulator = Simulator::start(provider);
         assert_eq!(simulator.startup_info["provider"], provider);
         assert!(
-            simulator.startup_info["url"].as_str().unwrap().starts_with("https://127.0.0.1:"),
+            simulator.startup_info["url"]
+                .as_str()
+                .unwrap()
+                .starts_with("https://127.0.0.1:"),
             "{}",
             simulator.startup_info
         );
         assert!(simulator.folder.path().join("ca.pem").exists());
         let quiet = simulator.text(&["status"]);
-        assert!(quiet.contains("198.51.100.7/32") && quiet.contains("No faults."), "{quiet}");
+        assert!(
+            quiet.contains("198.51.100.7/32") && quiet.contains("No faults."),
+            "{quiet}"
+        );
 
-        assert_eq!(simulator.text(&["fault", "add", "down", "for=10m"]).trim(), "fault 1: down for=10m");
-        let moved = ["trouble", "move-by-hand", "address=198.51.100.7", "to=ns3000002.ip-203-0-113.eu"];
+        assert_eq!(
+            simulator.text(&["fault", "add", "down", "for=10m"]).trim(),
+            "fault 1: down for=10m"
+        );
+        let moved = [
+            "trouble",
+            "move-by-hand",
+            "address=198.51.100.7",
+            "to=ns3000002.ip-203-0-113.eu",
+        ];
         simulator.text(&moved);
         wait_until("the move", SOON, || {
-            let status: Value = serde_json::from_str(&simulator.text(&["status", "--json"])).unwrap();
+            let status: Value =
+                serde_json::from_str(&simulator.text(&["status", "--json"])).unwrap();
             assert_eq!(status["troubles"][0]["what"], "down", "{status}");
             status["addresses"][0]["routed_to"] == "ns3000002.ip-203-0-113.eu"
         });
-        assert_eq!(simulator.text(&["fault", "clear"]).trim(), "1 fault cleared");
+        assert_eq!(
+            simulator.text(&["fault", "clear"]).trim(),
+            "1 fault cleared"
+        );
 
         for (arguments, code, expected) in [
             (&["trouble", "rain"][..], 2, "rain"),
@@ -103,7 +139,10 @@ fn after_ctrl_c_commands_fail_with_a_remedy() {
 fn the_printed_configuration_is_valid_and_errors_are_explained() {
     let folder = tempfile::tempdir().unwrap();
     let printed = run(&["simulate-provider", "ovh", "--print-config"]);
-    let (good, wrong) = (folder.path().join("good.toml"), folder.path().join("wrong.toml"));
+    let (good, wrong) = (
+        folder.path().join("good.toml"),
+        folder.path().join("wrong.toml"),
+    );
     std::fs::write(&good, &printed.out).unwrap();
     std::fs::write(&wrong, format!("speed = 3\n{}", printed.out)).unwrap();
     let directory = folder.path().to_str().unwrap();
@@ -129,12 +168,26 @@ fn the_printed_configuration_is_valid_and_errors_are_explained() {
 
 #[test]
 fn every_command_has_help_with_examples() {
-    for command in ["", " ovh", " hetzner-robot", " status", " fault add", " fault clear", " end-task"] {
+    for command in [
+        "",
+        " ovh",
+        " hetzner-robot",
+        " status",
+        " fault add",
+        " fault clear",
+        " end-task",
+    ] {
         let command = format!("simulate-provider{command}");
         let arguments: Vec<_> = command.split(' ').chain(["--help"]).collect();
         let output = run(&arguments);
-        let examples =
-            output.out.split_once("Examples:").unwrap_or_else(|| panic!("{command}: {output:?}")).1;
-        assert!(examples.contains(&format!("twinsite {command}")), "{command}: {examples}");
+        let examples = output
+            .out
+            .split_once("Examples:")
+            .unwrap_or_else(|| panic!("{command}: {output:?}"))
+            .1;
+        assert!(
+            examples.contains(&format!("twinsite {command}")),
+            "{command}: {examples}"
+        );
     }
 }

@@ -21,7 +21,11 @@ const ADDRESS: &str = "198.51.100.7";
 #[track_caller]
 fn wait_for_address(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     let find = |status: &Value| {
-        status["floating_ips"].as_array()?.iter().find(|ip| ip["name"] == "routed" && wanted(ip)).cloned()
+        status["floating_ips"]
+            .as_array()?
+            .iter()
+            .find(|ip| ip["name"] == "routed" && wanted(ip))
+            .cloned()
     };
     find(&lab.wait(what, |status| find(status).is_some())).unwrap()
 }
@@ -30,8 +34,12 @@ fn wait_for_address(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> 
 fn responding_node() -> Option<String> {
     let address = SocketAddr::new(ADDRESS.parse().unwrap(), 8080);
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
-    stream.write_all(b"GET /.well-known/twinsite HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
+    stream
+        .set_read_timeout(Some(Duration::from_secs(2)))
+        .unwrap();
+    stream
+        .write_all(b"GET /.well-known/twinsite HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        .ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     let body: Value = serde_json::from_str(answer.split("\r\n\r\n").nth(1)?).ok()?;
@@ -93,8 +101,12 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
 fn stall(lab: &PersistentLab, node: &str, time: Duration) {
     let status = lab.control("status", &["--json"]).assert_success().json();
     let hosts = status["hosts"].as_array().unwrap();
-    let mut processes = hosts.iter().flat_map(|host| host["processes"].as_array().unwrap());
-    let pid = processes.find(|process| process["name"] == node).unwrap()["pid"].as_i64().unwrap();
+    let mut processes = hosts
+        .iter()
+        .flat_map(|host| host["processes"].as_array().unwrap());
+    let pid = processes.find(|process| process["name"] == node).unwrap()["pid"]
+        .as_i64()
+        .unwrap();
     let pid = Pid::from_raw(pid.try_into().unwrap()).unwrap();
     let (slack, end) = (Timing::of(profile()).slack, Instant::now() + time);
     while Instant::now() < end {
@@ -126,7 +138,14 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     }
     let lab = PersistentLab::up(
         "routed",
-        &["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", &profile().to_string()],
+        &[
+            "--nodes-per-site",
+            "1",
+            "--instances-per-site",
+            "1",
+            "--profile",
+            &profile().to_string(),
+        ],
         &[],
     );
     let clients = lab.namespace("clients");
@@ -140,35 +159,61 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     lab.done("start", &["wit-1"]);
     let spec = add_address(&lab);
 
-    let placed = wait_for_address(&lab, "the address is placed and routed", is_routed_to_its_owner);
+    let placed = wait_for_address(
+        &lab,
+        "the address is placed and routed",
+        is_routed_to_its_owner,
+    );
     let (first, ask) = (owner(&placed).to_owned(), lab.namespace("clients"));
     assert_eq!(in_namespace(&ask, responding_node), Some(first.clone()));
     assert_eq!(placed["provider"][0]["asked_by"], "wit-1", "{placed:#}");
-    let other = spec.nodes.iter().find(|node| node.kind.may_own() && *node.name.as_str() != first).unwrap();
+    let other = spec
+        .nodes
+        .iter()
+        .find(|node| node.kind.may_own() && *node.name.as_str() != first)
+        .unwrap();
     let other = other.name.to_string();
 
-    lab.ask(&["switchover", "--to", &other]).assert_one_line(&["routed", "`--ip`"]);
+    lab.ask(&["switchover", "--to", &other])
+        .assert_one_line(&["routed", "`--ip`"]);
 
     // A planned move: the old owner serves until the provider has changed its routes.
     let client = Client::start(&lab);
-    lab.ask(&["switchover", "--ip", "routed", "--to", &other]).assert_success();
-    wait_for_address(&lab, "it is routed to the other site, and everybody sees so", |ip| {
-        owner(ip) == other && is_routed_to_its_owner(ip) && ip["agree"] == true
-    });
+    lab.ask(&["switchover", "--ip", "routed", "--to", &other])
+        .assert_success();
+    wait_for_address(
+        &lab,
+        "it is routed to the other site, and everybody sees so",
+        |ip| owner(ip) == other && is_routed_to_its_owner(ip) && ip["agree"] == true,
+    );
     let (answered, silent) = client.end();
     assert_eq!(answered, [first.clone(), other.clone()]);
-    assert!(silent <= 1, "only what was under way at that moment is lost: {silent}");
+    assert!(
+        silent <= 1,
+        "only what was under way at that moment is lost: {silent}"
+    );
 
     // Without a quorum, the owner serves old and new clients long after its lease has expired.
     // It does so even if its machine stalls at the expiry. Only the holder of a leased address is killed for that.
     if lab.owner() != first {
-        lab.ask(&["switchover", "--ip", spec.floating_ips[0].name.as_str(), "--to", &first]).assert_success();
+        lab.ask(&[
+            "switchover",
+            "--ip",
+            spec.floating_ips[0].name.as_str(),
+            "--to",
+            &first,
+        ])
+        .assert_success();
     }
     let client = Client::start(&lab);
     for node in [first.as_str(), "wit-1"] {
         lab.done("freeze", &[node]);
     }
-    stall(&lab, &other, Timing::of(profile()).lease + Duration::from_secs(1));
+    stall(
+        &lab,
+        &other,
+        Timing::of(profile()).lease + Duration::from_secs(1),
+    );
     sleep(Duration::from_secs(4));
     assert_eq!(client.end(), (vec![other.clone()], 0));
     for node in [first.as_str(), "wit-1"] {
@@ -183,10 +228,14 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     let slow_provider = provider.hold();
     lab.done("kill", &[&format!("{other}/guardian")]);
     lab.done("kill", &[&other]);
-    wait_for_address(&lab, "the move waits for the provider", |ip| ip["pending"].is_string());
+    wait_for_address(&lab, "the move waits for the provider", |ip| {
+        ip["pending"].is_string()
+    });
     let status = lab.ask(&["status"]).out;
     assert!(status.contains("\n  PENDING "), "{status}");
     drop(slow_provider);
-    wait_for_address(&lab, "the other one has it", |ip| owner(ip) == first && is_routed_to_its_owner(ip));
+    wait_for_address(&lab, "the other one has it", |ip| {
+        owner(ip) == first && is_routed_to_its_owner(ip)
+    });
     assert_eq!(in_namespace(&ask, responding_node), Some(first));
 }

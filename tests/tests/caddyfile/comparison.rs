@@ -26,7 +26,10 @@ const COMMON_REQUESTS: &str = include_str!("comparison/requests.txt");
 
 fn caddyfiles() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/caddyfile/comparison/files");
-    let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<_> = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     files.sort();
     assert_eq!(files.len(), 12);
     files
@@ -49,15 +52,25 @@ impl Environment {
             ("APP", upstreams.start("app").to_string()),
             ("APP_REPLICA", upstreams.start("app").to_string()),
             ("API", upstreams.start("api").to_string()),
-            ("DYNAMIC_PORT", upstreams.start("replica").port().to_string()),
+            (
+                "DYNAMIC_PORT",
+                upstreams.start("replica").port().to_string(),
+            ),
         ];
-        Self { folder, upstreams, variables }
+        Self {
+            folder,
+            upstreams,
+            variables,
+        }
     }
 
     /// Returns a command that sees only these variables, and has a temporary home.
     fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
-        command.env_clear().envs(self.variables.clone()).env("HOME", self.folder.path());
+        command
+            .env_clear()
+            .envs(self.variables.clone())
+            .env("HOME", self.folder.path());
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command
     }
@@ -70,7 +83,10 @@ impl Environment {
 
     fn adapt(&self, file: &Path, cluster: &ClusterSpec) -> CommandOutput {
         let mut adapt = self.command(program());
-        adapt.arg("adapt").arg(file).args(["--site", cluster.sites[0].name.as_str(), "--cluster"]);
+        adapt
+            .arg("adapt")
+            .arg(file)
+            .args(["--site", cluster.sites[0].name.as_str(), "--cluster"]);
         adapt.arg(self.write("before.toml", &to_toml(cluster).unwrap()));
         run_command(adapt).assert_success()
     }
@@ -82,31 +98,52 @@ impl Environment {
         let name = file.file_stem().unwrap().to_str().unwrap();
         let marker = format!("name = 'marker'\npath = '/marker'\nrespond.body = '{name}'");
         spec.routes.insert(0, toml::from_str(&marker).unwrap());
-        lab.ask(&["apply", self.write("after.toml", &to_toml(&spec).unwrap()).to_str().unwrap()])
-            .assert_success();
+        lab.ask(&[
+            "apply",
+            self.write("after.toml", &to_toml(&spec).unwrap())
+                .to_str()
+                .unwrap(),
+        ])
+        .assert_success();
         let ip = &spec.floating_ips[0];
         for port in &ip.ports {
             let answer = || Case(&format!("GET :{port}/marker")).send(ip.address);
-            wait_until("the new routes", TIMEOUT, || answer().is_ok_and(|fields| fields["body"] == name));
+            wait_until("the new routes", TIMEOUT, || {
+                answer().is_ok_and(|fields| fields["body"] == name)
+            });
         }
     }
 
     /// Starts Caddy at one loopback address, without its admin endpoint and without automatic HTTPS.
     fn start_caddy(&self, file: &Path, ip: IpAddr) -> Caddy {
         let mut adapt = self.command("caddy");
-        adapt.args(["adapt", "--adapter", "caddyfile", "--config"]).arg(file);
+        adapt
+            .args(["adapt", "--adapter", "caddyfile", "--config"])
+            .arg(file);
         let mut http = run_command(adapt).assert_success().json()["apps"]["http"].take();
         let mut addresses = Vec::new();
         for server in http["servers"].as_object_mut().unwrap().values_mut() {
-            let port = server["listen"][0].as_str().unwrap().trim_start_matches(':').parse().unwrap();
+            let port = server["listen"][0]
+                .as_str()
+                .unwrap()
+                .trim_start_matches(':')
+                .parse()
+                .unwrap();
             let address = format!("{ip}:{}", if port == 80 { HTTP_PORT } else { port });
-            (server["listen"], server["automatic_https"]) = (json!([address]), json!({ "disable": true }));
+            (server["listen"], server["automatic_https"]) =
+                (json!([address]), json!({ "disable": true }));
             addresses.push(address);
         }
         let config: Value = json!({ "admin": { "disabled": true }, "apps": { "http": http } });
         let mut run = self.command("caddy");
-        run.args(["run", "--config"]).arg(self.write("caddy.json", &config.to_string()));
-        let caddy = Caddy(run.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        run.args(["run", "--config"])
+            .arg(self.write("caddy.json", &config.to_string()));
+        let caddy = Caddy(
+            run.stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap(),
+        );
         for address in addresses {
             retry("Caddy's port", TIMEOUT, || TcpStream::connect(&address));
         }
@@ -115,7 +152,9 @@ impl Environment {
 
     /// Returns the response to a request, together with the request that reached an upstream.
     fn observe(&self, case: Case<'_>, ip: IpAddr) -> Fields {
-        let mut fields = case.send(ip).unwrap_or_else(|error| panic!("{case:?} at {ip}: {error}"));
+        let mut fields = case
+            .send(ip)
+            .unwrap_or_else(|error| panic!("{case:?} at {ip}: {error}"));
         fields.extend(self.upstreams.take());
         fields
     }
@@ -138,12 +177,21 @@ fn with_https_each_file_orders_certificates_for_port_443() {
     for file in caddyfiles() {
         let adapted = environment.adapt(&file, &cluster);
         let spec = from_toml(&adapted.out).unwrap();
-        assert!(spec.acme_certificates().iter().any(|hosts| hosts.covers("example.org")), "{adapted:?}");
         assert!(
-            spec.floating_ips[0].tls_ports.contains(&443) && adapted.err.contains("terms of service"),
+            spec.acme_certificates()
+                .iter()
+                .any(|hosts| hosts.covers("example.org")),
             "{adapted:?}"
         );
-        assert!(!format!("{adapted:?}").contains("c2VjcmV0"), "a secret is shown: {adapted:?}");
+        assert!(
+            spec.floating_ips[0].tls_ports.contains(&443)
+                && adapted.err.contains("terms of service"),
+            "{adapted:?}"
+        );
+        assert!(
+            !format!("{adapted:?}").contains("c2VjcmV0"),
+            "a secret is shown: {adapted:?}"
+        );
     }
 }
 
@@ -167,23 +215,39 @@ mod sample {
             ..ClusterShape::default()
         };
         let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
-        let (floating, beside) = (lab.cluster.layout().floating.ip(), lab.cluster.layout().client(0));
+        let (floating, beside) = (
+            lab.cluster.layout().floating.ip(),
+            lab.cluster.layout().client(0),
+        );
         let environment = Environment::new("http");
         let (mut unexpected, mut seen) = (Vec::new(), BTreeSet::new());
         for file in caddyfiles() {
             let _caddy = environment.start_caddy(&file, beside);
             environment.start_twinsite(&file, &lab);
             let text = fs::read_to_string(&file).unwrap();
-            let cases: Vec<_> = Case::all_in(COMMON_REQUESTS).chain(Case::all_in(&text)).collect();
+            let cases: Vec<_> = Case::all_in(COMMON_REQUESTS)
+                .chain(Case::all_in(&text))
+                .collect();
             assert_eq!(cases.len(), 50, "{}", file.display());
             for case in cases {
-                let (caddy, twinsite) =
-                    (environment.observe(case, beside), environment.observe(case, floating));
+                let (caddy, twinsite) = (
+                    environment.observe(case, beside),
+                    environment.observe(case, floating),
+                );
                 let fields: BTreeSet<_> = caddy.keys().chain(twinsite.keys()).collect();
-                for field in fields.into_iter().filter(|field| caddy.get(*field) != twinsite.get(*field)) {
-                    let mismatch = Mismatch { case, field, caddy: &caddy, twinsite: &twinsite };
-                    if let Some(difference) =
-                        DIFFERENCES.iter().find(|difference| (difference.covers)(&mismatch))
+                for field in fields
+                    .into_iter()
+                    .filter(|field| caddy.get(*field) != twinsite.get(*field))
+                {
+                    let mismatch = Mismatch {
+                        case,
+                        field,
+                        caddy: &caddy,
+                        twinsite: &twinsite,
+                    };
+                    if let Some(difference) = DIFFERENCES
+                        .iter()
+                        .find(|difference| (difference.covers)(&mismatch))
                     {
                         seen.insert(difference.name);
                     } else {
@@ -200,7 +264,11 @@ mod sample {
         }
         assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
         for difference in DIFFERENCES {
-            assert!(seen.contains(difference.name), "no request shows the difference `{}`", difference.name);
+            assert!(
+                seen.contains(difference.name),
+                "no request shows the difference `{}`",
+                difference.name
+            );
         }
     }
 
@@ -208,7 +276,11 @@ mod sample {
     fn each_allowed_difference_is_documented() {
         let page = include_str!("../../../docs/guides/migration.md");
         for difference in DIFFERENCES {
-            assert!(page.contains(&format!("\n| {} |", difference.name)), "{}", difference.name);
+            assert!(
+                page.contains(&format!("\n| {} |", difference.name)),
+                "{}",
+                difference.name
+            );
         }
     }
 }

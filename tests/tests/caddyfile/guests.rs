@@ -42,12 +42,26 @@ pub(crate) struct Guest {
 impl Guests {
     /// Joins a room from distinct addresses, alternating between both nodes.
     pub(crate) fn join(service: &Service, room: &str) -> Self {
-        let from: Vec<_> = (1..=GUESTS).map(|number| service.client(number).to_string()).collect();
+        let from: Vec<_> = (1..=GUESTS)
+            .map(|number| service.client(number).to_string())
+            .collect();
         let mut command = Command::new("node");
-        command.arg(service.programs.guests()).args(["--url", &service.url(), "--room", room]);
-        command.arg("--ca").arg(service.certificate()).args(["--from", &from.join(",")]);
-        command.args(["--via", &service.nodes().map(|node| node.to_string()).join(",")]);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        command
+            .arg(service.programs.guests())
+            .args(["--url", &service.url(), "--room", room]);
+        command
+            .arg("--ca")
+            .arg(service.certificate())
+            .args(["--from", &from.join(",")]);
+        command.args([
+            "--via",
+            &service.nodes().map(|node| node.to_string()).join(","),
+        ]);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let (sender, reports) = channel();
         std::thread::spawn(move || {
@@ -55,14 +69,23 @@ impl Guests {
                 drop(sender.send(serde_json::from_str(&line).unwrap()));
             }
         });
-        Self { orders: child.stdin.take().unwrap(), child, reports }
+        Self {
+            orders: child.stdin.take().unwrap(),
+            child,
+            reports,
+        }
     }
 
     /// Waits until all guests are (re)united: two per transport mode, with different addresses and nodes.
     pub(crate) fn together(&self) -> RoomReport {
         let report = self.reports.recv_timeout(time_limit(SOON));
-        let together = report.unwrap_or_else(|error| panic!("the guests are not together: {error}"));
-        let ways: Vec<_> = together.guests.iter().map(|guest| guest.transport.as_str()).collect();
+        let together =
+            report.unwrap_or_else(|error| panic!("the guests are not together: {error}"));
+        let ways: Vec<_> = together
+            .guests
+            .iter()
+            .map(|guest| guest.transport.as_str())
+            .collect();
         assert_eq!(ways, ["polling", "websocket", "websocket"].repeat(2));
         together
     }

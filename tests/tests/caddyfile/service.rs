@@ -19,7 +19,9 @@ use twinsite_lab::layout::{HTTP_PORT, HTTPS_PORT, InstanceLayout};
 use twinsite_lab::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_model::Profile;
 use twinsite_model::spec::CertificateSpec;
-use twinsite_tests::{CommandOutput, SocketIo, TestCluster, owner, program, run_command, skip, wait_until};
+use twinsite_tests::{
+    CommandOutput, SocketIo, TestCluster, owner, program, run_command, skip, wait_until,
+};
 
 /// Timeout for any response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,7 +44,10 @@ impl Service {
     /// skipped and returns `None`.
     pub(crate) async fn start(domain: &'static str, upstreams: &[&'static str]) -> Option<Self> {
         let programs = SocketIo::installed()?;
-        let unshare = Command::new("unshare").args(["--mount", "true"]).stderr(Stdio::null()).status();
+        let unshare = Command::new("unshare")
+            .args(["--mount", "true"])
+            .stderr(Stdio::null())
+            .status();
         if !unshare.is_ok_and(|status| status.success()) {
             skip("names of its own need root, and `unshare`");
             return None;
@@ -52,10 +57,17 @@ impl Service {
             words: programs.meeting().parse().unwrap(),
             folder: folder.path().to_owned(),
         };
-        let shape =
-            ClusterShape { nodes_per_site: 1, instances_per_site: 2, https: true, ..ClusterShape::default() };
+        let shape = ClusterShape {
+            nodes_per_site: 1,
+            instances_per_site: 2,
+            https: true,
+            ..ClusterShape::default()
+        };
         let lab = TestCluster::start_as(ClusterOptions {
-            launcher: Launcher { meeting, ..Launcher::new(with_own_hosts(folder.path())) },
+            launcher: Launcher {
+                meeting,
+                ..Launcher::new(with_own_hosts(folder.path()))
+            },
             directory: None,
             profile: Profile::Wan,
             shape,
@@ -64,17 +76,27 @@ impl Service {
         })
         .await;
         // If an instance at `sbg` starts first, the address begins there, and the nodes prefer that site's upstreams.
-        let status = lab.wait("an owner", RESPONSE_TIMEOUT, |status| owner(status).is_some());
+        let status = lab.wait("an owner", RESPONSE_TIMEOUT, |status| {
+            owner(status).is_some()
+        });
         if owner(&status).as_deref() != Some("gra-1") {
-            wait_until("a standby at gra", RESPONSE_TIMEOUT, || lab.is_ready_for_moves());
+            wait_until("a standby at gra", RESPONSE_TIMEOUT, || {
+                lab.is_ready_for_moves()
+            });
             lab.ask(&["switchover", "--to", "gra"]).assert_success();
         }
 
         let places = lab.cluster.layout().instances.iter().cloned();
         let upstreams: Vec<_> = upstreams.iter().copied().zip(places).collect();
-        let hosts = upstreams.iter().map(|(name, place)| format!("{} {name}\n", place.address.ip()));
+        let hosts = upstreams
+            .iter()
+            .map(|(name, place)| format!("{} {name}\n", place.address.ip()));
         // Overwrite the file in place, because the nodes have it bind-mounted.
-        fs::write(folder.path().join("hosts"), hosts.collect::<Vec<_>>().concat()).unwrap();
+        fs::write(
+            folder.path().join("hosts"),
+            hosts.collect::<Vec<_>>().concat(),
+        )
+        .unwrap();
         Some(Self {
             tls: certificate(folder.path(), domain),
             lab,
@@ -88,51 +110,88 @@ impl Service {
 
     /// Runs `adapt`, for a cluster with certificate files, and then `apply`, as an operator would.
     pub(crate) fn adapt_and_apply(&mut self, file: &str, options: &[&str]) {
-        let (before, after) = (self.folder.path().join("before.toml"), self.folder.path().join("after.toml"));
+        let (before, after) = (
+            self.folder.path().join("before.toml"),
+            self.folder.path().join("after.toml"),
+        );
         let mut spec = self.lab.cluster.layout().spec();
         let key = self.folder.path().join("key.pem");
-        spec.certificates =
-            vec![CertificateSpec { name: "meeting".parse().unwrap(), chain: self.certificate(), key }];
+        spec.certificates = vec![CertificateSpec {
+            name: "meeting".parse().unwrap(),
+            chain: self.certificate(),
+            key,
+        }];
         fs::write(&before, toml::to_string(&spec).unwrap()).unwrap();
 
         let mut adapt = Command::new(program());
-        adapt.arg("adapt").arg(example(file)).arg("--cluster").arg(&before).args(options);
+        adapt
+            .arg("adapt")
+            .arg(example(file))
+            .arg("--cluster")
+            .arg(&before)
+            .args(options);
         adapt.env("DOMAIN", self.domain);
         let adapted = run_command(adapt);
         assert_eq!(adapted.code, 0, "{adapted:?}");
-        assert!(!adapted.out.contains("[acme]"), "the cluster must contact no authority: {adapted:?}");
+        assert!(
+            !adapted.out.contains("[acme]"),
+            "the cluster must contact no authority: {adapted:?}"
+        );
         fs::write(&after, &adapted.out).unwrap();
         self.warnings = adapted.err;
-        self.lab.ask(&["apply", &after.display().to_string()]).assert_success();
+        self.lab
+            .ask(&["apply", &after.display().to_string()])
+            .assert_success();
     }
 
     /// Waits until the cluster has these verdicts on these upstreams of the file.
     pub(crate) fn wait_for_verdicts(&self, wanted: &[(&str, &str)]) {
-        self.lab.wait(&format!("{wanted:?}"), RESPONSE_TIMEOUT, |status| {
-            let upstreams = status["upstreams"].as_array().into_iter().flatten();
-            let verdicts: Vec<_> = upstreams
-                .map(|one| (one["name"].as_str().unwrap(), one["verdict"].as_str().unwrap()))
-                .collect();
-            wanted.iter().all(|verdict| verdicts.contains(verdict))
-        });
+        self.lab
+            .wait(&format!("{wanted:?}"), RESPONSE_TIMEOUT, |status| {
+                let upstreams = status["upstreams"].as_array().into_iter().flatten();
+                let verdicts: Vec<_> = upstreams
+                    .map(|one| {
+                        (
+                            one["name"].as_str().unwrap(),
+                            one["verdict"].as_str().unwrap(),
+                        )
+                    })
+                    .collect();
+                wanted.iter().all(|verdict| verdicts.contains(verdict))
+            });
     }
 
     /// Returns the location of one of the file's upstreams.
     pub(crate) fn place(&self, upstream: &str) -> &InstanceLayout {
         let mut upstreams = self.upstreams.iter();
         let found = upstreams.find(|(name, _)| *name == upstream);
-        &found.unwrap_or_else(|| panic!("{upstream} is none of {:?}", self.upstreams)).1
+        &found
+            .unwrap_or_else(|| panic!("{upstream} is none of {:?}", self.upstreams))
+            .1
     }
 
     /// Sets how an upstream responds.
     pub(crate) fn set_behaviour(&self, upstream: &str, answers: ResponseMode) {
-        self.lab.cluster.set_answers(&self.place(upstream).name, answers).unwrap();
+        self.lab
+            .cluster
+            .set_answers(&self.place(upstream).name, answers)
+            .unwrap();
     }
 
     /// The addresses of both nodes.
     pub(crate) fn nodes(&self) -> [IpAddr; 2] {
-        let nodes = self.lab.cluster.layout().nodes.iter().filter(|node| node.kind.serves());
-        nodes.map(|node| node.ip).collect::<Vec<_>>().try_into().unwrap()
+        let nodes = self
+            .lab
+            .cluster
+            .layout()
+            .nodes
+            .iter()
+            .filter(|node| node.kind.serves());
+        nodes
+            .map(|node| node.ip)
+            .collect::<Vec<_>>()
+            .try_into()
+            .unwrap()
     }
 
     /// The address of a client.
@@ -161,19 +220,34 @@ impl Service {
 
     /// Requests a page by HTTPS at a node's own address.
     pub(crate) async fn through(&self, node: IpAddr, path: &str) -> Page {
-        self.ask(PageRequest { via: Some(node), ..PageRequest::of(path) }).await
+        self.ask(PageRequest {
+            via: Some(node),
+            ..PageRequest::of(path)
+        })
+        .await
     }
 
     /// Sends one request on a new connection.
     pub(crate) async fn ask(&self, asking: PageRequest<'_>) -> Page {
-        let PageRequest { path, from, via, headers, in_clear } = asking;
+        let PageRequest {
+            path,
+            from,
+            via,
+            headers,
+            in_clear,
+        } = asking;
         let via = via.unwrap_or(self.lab.cluster.layout().floating.ip());
         let to = SocketAddr::new(via, if in_clear { HTTP_PORT } else { HTTPS_PORT });
-        let stream = connect(self.client(from), to, RESPONSE_TIMEOUT).await.unwrap().into_std().unwrap();
+        let stream = connect(self.client(from), to, RESPONSE_TIMEOUT)
+            .await
+            .unwrap()
+            .into_std()
+            .unwrap();
         stream.set_nonblocking(false).unwrap();
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
         let domain = self.domain;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {domain}\r\nConnection: close\r\n{headers}\r\n");
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: {domain}\r\nConnection: close\r\n{headers}\r\n");
         let answer = if in_clear {
             exchange(stream, &request)
         } else {
@@ -200,7 +274,13 @@ pub(crate) struct PageRequest<'a> {
 
 impl<'a> PageRequest<'a> {
     pub(crate) fn of(path: &'a str) -> Self {
-        Self { path, from: 0, via: None, headers: "", in_clear: false }
+        Self {
+            path,
+            from: 0,
+            via: None,
+            headers: "",
+            in_clear: false,
+        }
     }
 }
 
@@ -218,17 +298,30 @@ impl Page {
         let end = end.unwrap_or_else(|| panic!("no answer: {:?}", String::from_utf8_lossy(answer)));
         let head = String::from_utf8_lossy(&answer[..end]).into_owned();
         let status = head[9..12].parse().unwrap();
-        let page = Self { status, head, body: answer[end + 4..].to_vec() };
+        let page = Self {
+            status,
+            head,
+            body: answer[end + 4..].to_vec(),
+        };
         if page.header("transfer-encoding").is_some() {
-            Self { body: dechunk(&page.body), ..page }
+            Self {
+                body: dechunk(&page.body),
+                ..page
+            }
         } else {
             page
         }
     }
 
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let mut pairs = self.head.lines().skip(1).filter_map(|line| line.split_once(": "));
-        pairs.find(|(header, _)| header.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        let mut pairs = self
+            .head
+            .lines()
+            .skip(1)
+            .filter_map(|line| line.split_once(": "));
+        pairs
+            .find(|(header, _)| header.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value)
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -252,7 +345,8 @@ pub(crate) fn dechunk(mut chunks: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
         let line = chunks.windows(2).position(|two| two == b"\r\n").unwrap();
-        let length = usize::from_str_radix(std::str::from_utf8(&chunks[..line]).unwrap(), 16).unwrap();
+        let length =
+            usize::from_str_radix(std::str::from_utf8(&chunks[..line]).unwrap(), 16).unwrap();
         if length == 0 {
             return body;
         }
@@ -270,7 +364,9 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>>
 
 /// Path of the service's Caddyfile in the repository.
 pub(crate) fn example(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/core/caddyfile/examples").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../crates/core/caddyfile/examples")
+        .join(file)
 }
 
 /// Returns a wrapper that runs the program with a private `/etc/hosts`.
@@ -299,9 +395,12 @@ fn certificate(folder: &Path, domain: &str) -> Arc<ClientConfig> {
     fs::write(&chain, made.cert.pem()).unwrap();
     fs::write(folder.join("key.pem"), made.signing_key.serialize_pem()).unwrap();
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(&chain).unwrap()).unwrap();
+    roots
+        .add(CertificateDer::from_pem_file(&chain).unwrap())
+        .unwrap();
     let provider = Arc::new(twinsite_connector::crypto_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
     Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
 }

@@ -25,18 +25,27 @@ fn a_data_directory_of_another_cluster() {
     node.replace("cluster.toml", &old, "cluster = \"other\"");
     let authority = CertificateAuthority::new(&other).unwrap();
     let place = &node.layout.nodes[0];
-    let identity = authority.node(place.id, &node.layout.addresses_of(place)).unwrap();
+    let identity = authority
+        .node(place.id, &node.layout.addresses_of(place))
+        .unwrap();
     node.write("ca.pem", authority.pem());
     node.write("node.pem", &identity.certificate);
     node.write("node.key", &identity.key);
     let output = node.run();
-    let was = format!("belongs to cluster `{}`, not to `other`", node.layout.cluster);
+    let was = format!(
+        "belongs to cluster `{}`, not to `other`",
+        node.layout.cluster
+    );
     output.assert_one_line(&["data", &was, "name another directory"]);
     assert_eq!(output.code, 78, "{output:?}");
     for (file, text) in files.iter().zip(&before) {
         node.write(file, text);
     }
-    assert_eq!(node.start_and_stop(), 0, "the data still serves the cluster that it belongs to");
+    assert_eq!(
+        node.start_and_stop(),
+        0,
+        "the data still serves the cluster that it belongs to"
+    );
 }
 
 #[test]
@@ -53,9 +62,17 @@ fn a_data_directory_of_a_newer_version() {
         "install the newer version",
     ]);
     assert_eq!(output.code, 78, "{output:?}");
-    assert_eq!(contents(&path), written, "the data of a newer version is left alone");
+    assert_eq!(
+        contents(&path),
+        written,
+        "the data of a newer version is left alone"
+    );
     set_format(&path, 1);
-    assert_eq!(node.start_and_stop(), 0, "the newer version could go on with it");
+    assert_eq!(
+        node.start_and_stop(),
+        0,
+        "the newer version could go on with it"
+    );
 }
 
 /// Returns all rows of a data directory, table by table.
@@ -64,7 +81,9 @@ fn contents(path: &Path) -> Vec<(String, u64, Vec<u8>)> {
     let reading = database.begin_read().unwrap();
     let mut contents = Vec::new();
     for name in ["log", "meta", "snapshot"] {
-        let table = reading.open_table(TableDefinition::<u64, &[u8]>::new(name)).unwrap();
+        let table = reading
+            .open_table(TableDefinition::<u64, &[u8]>::new(name))
+            .unwrap();
         for row in table.iter().unwrap() {
             let (key, value) = row.unwrap();
             contents.push((name.to_owned(), key.value(), value.value().to_vec()));
@@ -82,7 +101,11 @@ fn set_format(path: &Path, format: u64) {
     let database = redb::Database::open(path).unwrap();
     let writing = database.begin_write().unwrap();
     let sealed = [&sum.to_le_bytes()[..], &value].concat();
-    writing.open_table(META).unwrap().insert(FORMAT, &*sealed).unwrap();
+    writing
+        .open_table(META)
+        .unwrap()
+        .insert(FORMAT, &*sealed)
+        .unwrap();
     writing.commit().unwrap();
 }
 
@@ -101,7 +124,11 @@ fn damaged_data() {
     let output = node.run();
     output.assert_one_line(&["data", "new node id"]);
     assert_eq!(output.code, 78, "{output:?}");
-    assert_eq!(fs::read(&path).unwrap(), bytes, "no file was repaired by guessing");
+    assert_eq!(
+        fs::read(&path).unwrap(),
+        bytes,
+        "no file was repaired by guessing"
+    );
 }
 
 #[test]
@@ -119,7 +146,12 @@ fn a_full_disk() {
     }
     node.write_node("small");
     let output = node.run();
-    drop(std::process::Command::new("umount").arg("-l").arg(&small).status());
+    drop(
+        std::process::Command::new("umount")
+            .arg("-l")
+            .arg(&small)
+            .status(),
+    );
     output.assert_one_line(&["small", "full"]);
 }
 
@@ -162,7 +194,11 @@ fn processes(lab: &TestCluster, name: &str) -> Vec<ProcessName> {
 }
 
 fn start_nodes(lab: &mut TestCluster, names: &[&str]) {
-    for process in names.iter().flat_map(|name| processes(lab, name)).collect::<Vec<_>>() {
+    for process in names
+        .iter()
+        .flat_map(|name| processes(lab, name))
+        .collect::<Vec<_>>()
+    {
         lab.cluster.start_process(&process).unwrap();
     }
 }
@@ -172,7 +208,10 @@ fn wait_for_exit(lab: &mut TestCluster, name: &str, text: &str) {
     let process = TestCluster::node(&name.parse().unwrap());
     lab.expect_exit(&process);
     let log = fs::read_to_string(lab.cluster.log(&process)).unwrap();
-    assert!(log.contains(text) && log.contains("twinsite members replace"), "{log}");
+    assert!(
+        log.contains(text) && log.contains("twinsite members replace"),
+        "{log}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -188,18 +227,38 @@ async fn a_founder_without_its_disk_hides_no_second_history() {
     lose_disks(&mut lab, &["gra-1"]).await;
     start_nodes(&mut lab, &["gra-1", "wit-1"]);
     wait_for_exit(&mut lab, "gra-1", "knows this node with another disk");
-    let status = lab.wait("a quorum with the witness", SOON, |status| is_reporting(status, "wit-1"));
-    assert!(status["paused_until_ms"].is_u64(), "the acknowledged change is gone: {status:#}");
+    let status = lab.wait("a quorum with the witness", SOON, |status| {
+        is_reporting(status, "wit-1")
+    });
+    assert!(
+        status["paused_until_ms"].is_u64(),
+        "the acknowledged change is gone: {status:#}"
+    );
 
     // Empty nodes that reach no history cannot distinguish this from the first founding.
-    lab.cluster.kill_all(&processes(&lab, "sbg-1")).await.unwrap();
+    lab.cluster
+        .kill_all(&processes(&lab, "sbg-1"))
+        .await
+        .unwrap();
     lose_disks(&mut lab, &["gra-1", "wit-1"]).await;
     start_nodes(&mut lab, &["gra-1", "wit-1"]);
-    lab.wait("the second founding", SOON, |status| is_reporting(status, "wit-1"));
+    lab.wait("the second founding", SOON, |status| {
+        is_reporting(status, "wit-1")
+    });
     start_nodes(&mut lab, &["sbg-1"]);
-    wait_for_exit(&mut lab, "sbg-1", "founded twice: this data directory may have the only real history");
-    wait_until("the alarm", SOON, || lab.ask(&["status"]).out.contains("sbg-1 has another history"));
-    lab.wait("sbg-1 is not counted", SOON, |status| !is_reporting(status, "sbg-1"));
+    wait_for_exit(
+        &mut lab,
+        "sbg-1",
+        "founded twice: this data directory may have the only real history",
+    );
+    wait_until("the alarm", SOON, || {
+        lab.ask(&["status"])
+            .out
+            .contains("sbg-1 has another history")
+    });
+    lab.wait("sbg-1 is not counted", SOON, |status| {
+        !is_reporting(status, "sbg-1")
+    });
     lab.stop().await;
 }
 
@@ -218,7 +277,11 @@ async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
     let mut lab = TestCluster::start_small().await;
     let node = lab.cluster.layout().nodes.last().unwrap().clone();
     let process = TestCluster::node(&node.name);
-    let data = lab.cluster.directory().join(node.name.as_str()).join("data");
+    let data = lab
+        .cluster
+        .directory()
+        .join(node.name.as_str())
+        .join("data");
     let incarnation = |status: &serde_json::Value| {
         status["nodes"].as_array().unwrap().last().unwrap()["incarnation"].clone()
     };

@@ -19,7 +19,10 @@ fn token(lab: &TestCluster) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
     let succeeds = |line: &[&str]| {
-        Command::new(line[0]).args(&line[1..]).output().is_ok_and(|output| output.status.success())
+        Command::new(line[0])
+            .args(&line[1..])
+            .output()
+            .is_ok_and(|output| output.status.success())
     };
     if !succeeds(&["stress", "--version"]) || !succeeds(&["chrt", "--rr", "1", "true"]) {
         skip("it needs `stress` and the right to real-time scheduling");
@@ -60,7 +63,10 @@ async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
     let mut failures = [0; 2];
     while stress.try_wait().unwrap().is_none() {
         for (lab, failures) in labs.iter().zip(&mut failures) {
-            *failures += u32::from(!http_ok(lab.cluster.layout().floating, "/.well-known/twinsite"));
+            *failures += u32::from(!http_ok(
+                lab.cluster.layout().floating,
+                "/.well-known/twinsite",
+            ));
         }
         std::thread::sleep(REQUEST_INTERVAL);
     }
@@ -68,7 +74,12 @@ async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
 
     for ((lab, before), failures) in labs.into_iter().zip(before).zip(failures) {
         let profile = lab.cluster.layout().profile;
-        assert_eq!((token(&lab), failures), (before, 0), "{profile}: {}", lab.ask(&["events"]).out);
+        assert_eq!(
+            (token(&lab), failures),
+            (before, 0),
+            "{profile}: {}",
+            lab.ask(&["events"]).out
+        );
         lab.stop().await;
     }
 }

@@ -11,15 +11,18 @@ use twinsite_lab::layout::{Layout, METRICS_PORT};
 use twinsite_lab::process::LoopbackBlock;
 use twinsite_model::{Profile, Timing};
 use twinsite_tests::{
-    CommandOutput, count, exits, http_get, http_ok, owner, program, require_file, retry, run_command,
-    wait_until,
+    CommandOutput, count, exits, http_get, http_ok, owner, program, require_file, retry,
+    run_command, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
 
 /// Returns the library of Debian's package `libfaketime`, or skips the test.
 fn faketime() -> Option<PathBuf> {
-    require_file(&format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH))
+    require_file(&format!(
+        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
+        std::env::consts::ARCH
+    ))
 }
 
 /// A cluster whose processes all read the same clock, which the test sets.
@@ -33,23 +36,46 @@ struct FakeClockCluster {
 impl FakeClockCluster {
     /// Creates a cluster as an operator would, and starts it on copies of its hosts' files.
     fn begin() -> Self {
-        let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() };
+        let shape = ClusterShape {
+            nodes_per_site: 1,
+            instances_per_site: 1,
+            ..ClusterShape::default()
+        };
         let block = LoopbackBlock::claim().unwrap();
         let layout = Layout::paired(block.number(), Profile::Wan, &shape, StoreChoice::Embedded);
-        let mut this =
-            Self { folder: tempfile::tempdir().unwrap(), layout, processes: Vec::new(), _block: block };
+        let mut this = Self {
+            folder: tempfile::tempdir().unwrap(),
+            layout,
+            processes: Vec::new(),
+            _block: block,
+        };
         this.set_clock(0);
         fs::create_dir(this.path("meet")).unwrap();
-        fs::write(this.path("meet/cluster.toml"), toml::to_string(&this.layout.spec()).unwrap()).unwrap();
+        fs::write(
+            this.path("meet/cluster.toml"),
+            toml::to_string(&this.layout.spec()).unwrap(),
+        )
+        .unwrap();
         this.must(&["init", "--spec", "meet/cluster.toml"]);
         // Commands with `--folder` must ignore the client file of an unrelated lab.
         let admin = fs::read_to_string(this.path("meet/people/admin/client.toml")).unwrap();
-        fs::write(this.path("client.toml"), format!("namespace = \"another-lab\"\n{admin}")).unwrap();
+        fs::write(
+            this.path("client.toml"),
+            format!("namespace = \"another-lab\"\n{admin}"),
+        )
+        .unwrap();
         for instance in this.layout.instances.clone() {
             let name = instance.name.to_string();
             let listen = instance.address.to_string();
             let announced = this.path(&name).display().to_string();
-            let start = ["--listen", &listen, "--name", &name, "--announced-file", &announced];
+            let start = [
+                "--listen",
+                &listen,
+                "--name",
+                &name,
+                "--announced-file",
+                &announced,
+            ];
             this.start(&name, &[&["meeting-instance"][..], &start].concat());
         }
         for node in this.layout.nodes.clone() {
@@ -79,27 +105,45 @@ impl FakeClockCluster {
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(program());
         command.args(arguments).current_dir(self.folder.path());
-        command.env("LD_PRELOAD", faketime().unwrap()).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
-        command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "0");
+        command
+            .env("LD_PRELOAD", faketime().unwrap())
+            .env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
+        command
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            .env("FAKETIME_CACHE_DURATION", "0");
         command
     }
 
     fn start(&mut self, name: &str, arguments: &[&str]) {
-        let log =
-            fs::File::options().create(true).append(true).open(self.path(&format!("{name}.log"))).unwrap();
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.path(&format!("{name}.log")))
+            .unwrap();
         let mut command = self.command(arguments);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.processes.push((name.to_owned(), command.spawn().unwrap()));
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        self.processes
+            .push((name.to_owned(), command.spawn().unwrap()));
     }
 
     fn start_node(&mut self, name: &str) {
         let config = self.path(name).join("node.toml").display().to_string();
-        self.start(&format!("{name}-guardian"), &["guardian", "--config", &config]);
+        self.start(
+            &format!("{name}-guardian"),
+            &["guardian", "--config", &config],
+        );
         self.start(name, &["node", "--config", &config]);
     }
 
     fn kill_node(&mut self, name: &str) {
-        for (_, process) in self.processes.iter_mut().filter(|(known, _)| known.starts_with(name)) {
+        for (_, process) in self
+            .processes
+            .iter_mut()
+            .filter(|(known, _)| known.starts_with(name))
+        {
             process.kill().ok();
             process.wait().unwrap();
         }
@@ -107,7 +151,10 @@ impl FakeClockCluster {
     }
 
     fn ask(&self, arguments: &[&str]) -> CommandOutput {
-        let client = self.path("meet/people/admin/client.toml").display().to_string();
+        let client = self
+            .path("meet/people/admin/client.toml")
+            .display()
+            .to_string();
         run_command(self.command(&[arguments, &["--client", &client]].concat()))
     }
 
@@ -120,10 +167,15 @@ impl FakeClockCluster {
 
     fn has_certificate_alarm(&self) -> bool {
         let is_alarm = |line: &str| {
-            line.starts_with("twinsite_alarm") && line.contains("certificate-ends") && line.ends_with(" 1")
+            line.starts_with("twinsite_alarm")
+                && line.contains("certificate-ends")
+                && line.ends_with(" 1")
         };
-        let mut pages =
-            self.layout.nodes.iter().filter_map(|node| http_get((node.ip, METRICS_PORT).into(), "/metrics"));
+        let mut pages = self
+            .layout
+            .nodes
+            .iter()
+            .filter_map(|node| http_get((node.ip, METRICS_PORT).into(), "/metrics"));
         pages.any(|page| page.lines().any(is_alarm))
     }
 
@@ -135,9 +187,15 @@ impl FakeClockCluster {
             let status: Value = serde_json::from_str(&output.out).unwrap_or_default();
             let ip = &status["floating_ips"][0];
             let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-            let answers = list(&ip["outside"]).iter().any(|probe| probe["node"].is_string());
-            let hears = list(&status["nodes"]).iter().filter(|node| node["heard"] == true).count();
-            let is_served = output.code == 0 && ip["owner"].is_object() && answers && hears == heard;
+            let answers = list(&ip["outside"])
+                .iter()
+                .any(|probe| probe["node"].is_string());
+            let hears = list(&status["nodes"])
+                .iter()
+                .filter(|node| node["heard"] == true)
+                .count();
+            let is_served =
+                output.code == 0 && ip["owner"].is_object() && answers && hears == heard;
             is_served.then_some(status).ok_or(output.out + &output.err)
         })
     }
@@ -147,7 +205,10 @@ impl Drop for FakeClockCluster {
     #[allow(clippy::print_stdout, reason = "the logs explain a failed test")]
     fn drop(&mut self) {
         for (name, _) in self.processes.iter().filter(|_| std::thread::panicking()) {
-            println!("--- {name}\n{}", exits::last_lines(&self.path(&format!("{name}.log"))));
+            println!(
+                "--- {name}\n{}",
+                exits::last_lines(&self.path(&format!("{name}.log")))
+            );
         }
         for (_, process) in &mut self.processes {
             process.kill().ok();
@@ -162,7 +223,11 @@ impl Drop for FakeClockCluster {
 }
 
 fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-r").args([from, to]).status().unwrap();
+    let copied = Command::new("cp")
+        .arg("-r")
+        .args([from, to])
+        .status()
+        .unwrap();
     assert!(copied.success());
 }
 
@@ -173,7 +238,11 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     }
     let mut years = FakeClockCluster::begin();
     let status = years.wait_until_served(3);
-    assert_eq!(status["certificates_due"].as_array().map(Vec::len), Some(0), "{status:#}");
+    assert_eq!(
+        status["certificates_due"].as_array().map(Vec::len),
+        Some(0),
+        "{status:#}"
+    );
 
     years.set_clock(770);
     let status = years.wait_until_served(3);
@@ -181,20 +250,34 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     assert!(due.contains("twinsite credentials renew"), "{due}");
     let config = years.path("gra-1/node.toml").display().to_string();
     let check = years.must(&["check", "--config", &config]);
-    assert!(check.contains("warning: the certificate ends on"), "{check}");
+    assert!(
+        check.contains("warning: the certificate ends on"),
+        "{check}"
+    );
 
     // The CA itself expires on day 3,650.
     for day in [770, 1_500, 2_200, 2_900, 3_600, 4_300] {
         years.set_clock(day);
         let renewed = years.must(&["certificates", "renew", "--folder", "meet"]);
-        assert_eq!(renewed.matches(": in use, until ").count(), 3, "day {day}: {renewed}");
+        assert_eq!(
+            renewed.matches(": in use, until ").count(),
+            3,
+            "day {day}: {renewed}"
+        );
         years.set_clock(day + 60);
         let status = years.wait_until_served(3);
-        assert_eq!(status["certificates_due"].as_array().map(Vec::len), Some(0), "day {day}: {status:#}");
+        assert_eq!(
+            status["certificates_due"].as_array().map(Vec::len),
+            Some(0),
+            "day {day}: {status:#}"
+        );
     }
 
     // Kills the leader, so that all others reconnect. It restarts with its original files.
-    let leader = years.wait_until_served(3)["leader"].as_str().unwrap().to_owned();
+    let leader = years.wait_until_served(3)["leader"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     years.kill_node(&leader);
     years.wait_until_served(2);
     years.start_node(&leader);
@@ -204,8 +287,13 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     years.kill_node("sbg-1");
     years.kill_node("wit-1");
     retry("the right cause", SOON, || {
-        let page = http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
-        if page.contains("no other node is reached") { Ok(()) } else { Err(page) }
+        let page =
+            http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
+        if page.contains("no other node is reached") {
+            Ok(())
+        } else {
+            Err(page)
+        }
     });
 
     // Without a renewal, both sides report the problem.
@@ -213,7 +301,10 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     let output = years.ask(&["status"]);
     output.assert_one_line(&["the certificate ended on", "twinsite credentials renew"]);
     let output = run_command(years.command(&["check", "--config", &config]));
-    assert!(output.code == 1 && output.out.contains("problem: the certificate ended on"), "{output:?}");
+    assert!(
+        output.code == 1 && output.out.contains("problem: the certificate ended on"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -231,10 +322,14 @@ fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
             if years.wait_until_served(3)["certificates_due"][0].is_string() {
                 wait_until("the alarm", SOON, || years.has_certificate_alarm());
                 years.must(&["certificates", "renew", "--folder", "meet"]);
-                wait_until("the end of the alarm", SOON, || !years.has_certificate_alarm());
+                wait_until("the end of the alarm", SOON, || {
+                    !years.has_certificate_alarm()
+                });
                 renewals.push(day);
             }
-            wait_until(&format!("service on day {day}"), limit, || http_ok(address, "/health"));
+            wait_until(&format!("service on day {day}"), limit, || {
+                http_ok(address, "/health")
+            });
         }
         assert_eq!(renewals, [810]);
 
@@ -243,6 +338,8 @@ fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
         years.start_node("wit-1");
         let owner = owner(&years.wait_until_served(3)).unwrap();
         years.kill_node(&owner);
-        wait_until("service at the standby", limit, || http_ok(address, "/health"));
+        wait_until("service at the standby", limit, || {
+            http_ok(address, "/health")
+        });
     }
 }

@@ -12,7 +12,9 @@ use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_lab::layout::NodeLayout;
 use twinsite_pki::CertificateAuthority;
-use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, owner, retry, skip, time_limit};
+use twinsite_tests::{
+    TestCluster, all_are_reporting, is_reporting, owner, retry, skip, time_limit,
+};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -24,13 +26,18 @@ fn incarnation(status: &Value, name: &str) -> String {
 }
 
 fn log(lab: &TestCluster, node: &NodeLayout) -> PathBuf {
-    lab.cluster.directory().join(node.name.as_str()).join("node.log")
+    lab.cluster
+        .directory()
+        .join(node.name.as_str())
+        .join("node.log")
 }
 
 /// Waits for a log line after offset `beyond` that contains all these parts.
 #[track_caller]
 fn wait_for_line(path: &Path, beyond: usize, parts: &[&str]) -> String {
-    retry(&format!("{parts:?} in {}", path.display()), SOON, || find_line(path, beyond, parts))
+    retry(&format!("{parts:?} in {}", path.display()), SOON, || {
+        find_line(path, beyond, parts)
+    })
 }
 
 /// Finds such a line, or returns the new text.
@@ -54,23 +61,38 @@ async fn a_floating_port_in_use() {
     let all = lab.cluster.processes();
     lab.cluster.kill_all(&all).await.unwrap();
     let taken = TcpListener::bind(layout.floating).unwrap();
-    let holders: Vec<_> = layout.nodes.iter().filter(|node| node.kind.serves()).collect();
-    let before: Vec<_> = holders.iter().map(|node| length(&log(&lab, node))).collect();
+    let holders: Vec<_> = layout
+        .nodes
+        .iter()
+        .filter(|node| node.kind.serves())
+        .collect();
+    let before: Vec<_> = holders
+        .iter()
+        .map(|node| length(&log(&lab, node)))
+        .collect();
     lab.start_missing();
     let address = layout.floating.to_string();
     let message = retry("a report of the port in use", SOON, || {
         let find = |(node, before): (&&NodeLayout, &usize)| {
             find_line(&log(&lab, node), *before, &["cannot hold", &address]).ok()
         };
-        holders.iter().zip(&before).find_map(find).ok_or("no log has one")
+        holders
+            .iter()
+            .zip(&before)
+            .find_map(find)
+            .ok_or("no log has one")
     });
     for part in ["in use", "end whatever else listens there"] {
         assert!(message.contains(part), "{part:?} is not in {message}");
     }
     drop(taken);
     // Freeing the port is the only repair needed.
-    lab.wait("the address is held", SOON, |status| owner(status).is_some() && all_are_reporting(status));
-    retry(&address, SOON, || std::net::TcpStream::connect(layout.floating));
+    lab.wait("the address is held", SOON, |status| {
+        owner(status).is_some() && all_are_reporting(status)
+    });
+    retry(&address, SOON, || {
+        std::net::TcpStream::connect(layout.floating)
+    });
     lab.stop().await;
 }
 
@@ -78,38 +100,67 @@ async fn a_floating_port_in_use() {
 async fn a_node_without_a_valid_certificate() {
     let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let layout = lab.cluster.layout().clone();
-    let place = layout.nodes.iter().rfind(|node| node.kind.serves()).unwrap().clone();
+    let place = layout
+        .nodes
+        .iter()
+        .rfind(|node| node.kind.serves())
+        .unwrap()
+        .clone();
     let process = TestCluster::node(&place.name);
     let before = lab.wait("all is well", SOON, all_are_reporting);
-    lab.cluster.kill_all(std::slice::from_ref(&process)).await.unwrap();
+    lab.cluster
+        .kill_all(std::slice::from_ref(&process))
+        .await
+        .unwrap();
 
     // The right name and ID, signed by another CA.
     let home = lab.cluster.directory().join(place.name.as_str());
     let files = ["ca.pem", "node.pem", "node.key"];
-    let good: Vec<_> = files.iter().map(|file| fs::read(home.join(file)).unwrap()).collect();
+    let good: Vec<_> = files
+        .iter()
+        .map(|file| fs::read(home.join(file)).unwrap())
+        .collect();
     let outsider = CertificateAuthority::new(&layout.cluster).unwrap();
-    let identity = outsider.node(place.id, &layout.addresses_of(&place)).unwrap();
-    for (file, text) in files.iter().zip([outsider.pem(), &identity.certificate, &identity.key]) {
+    let identity = outsider
+        .node(place.id, &layout.addresses_of(&place))
+        .unwrap();
+    for (file, text) in files
+        .iter()
+        .zip([outsider.pem(), &identity.certificate, &identity.key])
+    {
         fs::write(home.join(file), text).unwrap();
     }
     let beyond = length(&log(&lab, &place));
     lab.cluster.start_process(&process).unwrap();
     wait_for_line(&log(&lab, &place), beyond, &["starting"]);
-    lab.wait("it does not report", SOON, |status| !is_reporting(status, place.name.as_str()));
+    lab.wait("it does not report", SOON, |status| {
+        !is_reporting(status, place.name.as_str())
+    });
     // Wait for many election timeouts, so that the node has every chance to join.
     let timing = twinsite_model::Timing::of(layout.profile);
-    let until =
-        Instant::now() + timing.election_max * if twinsite_test_support::is_strict() { 20 } else { 10 };
+    let until = Instant::now()
+        + timing.election_max
+            * if twinsite_test_support::is_strict() {
+                20
+            } else {
+                10
+            };
     while Instant::now() < until {
         let status = lab.wait("the others go on", SOON, |_| true);
-        assert!(!is_reporting(&status, place.name.as_str()), "an outsider is accepted: {status:#}");
+        assert!(
+            !is_reporting(&status, place.name.as_str()),
+            "an outsider is accepted: {status:#}"
+        );
         assert_eq!(status["generation"], before["generation"]);
         std::thread::sleep(timing.election_min);
     }
     let output = lab.ask(&["upstream", "drain", layout.instances[0].name.as_str()]);
     assert_eq!(output.code, 0, "the others take commands: {output:?}");
 
-    lab.cluster.kill_all(std::slice::from_ref(&process)).await.unwrap();
+    lab.cluster
+        .kill_all(std::slice::from_ref(&process))
+        .await
+        .unwrap();
     for (file, text) in files.iter().zip(good) {
         fs::write(home.join(file), text).unwrap();
     }
@@ -125,9 +176,20 @@ impl SmallDisk {
     /// Mounts it; `None` if this user may not mount.
     fn mount(at: &Path, kilobytes: u64) -> Option<Self> {
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={kilobytes}k,mode=700"), "tmpfs"]).arg(at);
+        mount
+            .args([
+                "-t",
+                "tmpfs",
+                "-o",
+                &format!("size={kilobytes}k,mode=700"),
+                "tmpfs",
+            ])
+            .arg(at);
         mount.stderr(std::process::Stdio::null());
-        mount.status().is_ok_and(|status| status.success()).then(|| Self(at.to_owned()))
+        mount
+            .status()
+            .is_ok_and(|status| status.success())
+            .then(|| Self(at.to_owned()))
     }
 
     /// Fills the free space with one file.
@@ -153,19 +215,34 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let layout = lab.cluster.layout().clone();
     let before = lab.wait("all is well", SOON, all_are_reporting);
     let holder = owner(&before).unwrap();
-    let mut others = layout.nodes.iter().filter(|node| node.kind.serves() && node.name.as_str() != holder);
+    let mut others = layout
+        .nodes
+        .iter()
+        .filter(|node| node.kind.serves() && node.name.as_str() != holder);
     let place = others.next().unwrap().clone();
     let process = TestCluster::node(&place.name);
     // Kill the guardian too, because its socket is in the data directory.
     let guardian = ProcessName::Guardian(place.name.clone());
-    lab.cluster.kill_all(&[guardian.clone(), process.clone()]).await.unwrap();
-    lab.wait("it does not report", SOON, |status| !is_reporting(status, place.name.as_str()));
+    lab.cluster
+        .kill_all(&[guardian.clone(), process.clone()])
+        .await
+        .unwrap();
+    lab.wait("it does not report", SOON, |status| {
+        !is_reporting(status, place.name.as_str())
+    });
 
     // Move the data to a disk with little spare room.
-    let data = lab.cluster.directory().join(place.name.as_str()).join("data");
+    let data = lab
+        .cluster
+        .directory()
+        .join(place.name.as_str())
+        .join("data");
     let kept = lab.cluster.directory().join("kept");
     copy(&data, &kept);
-    let size: u64 = files(&kept).iter().map(|file| fs::metadata(file).unwrap().len()).sum();
+    let size: u64 = files(&kept)
+        .iter()
+        .map(|file| fs::metadata(file).unwrap().len())
+        .sum();
     let Some(disk) = SmallDisk::mount(&data, size / 1024 + 1_024) else {
         skip("mounting a small file system needs root");
         lab.stop().await;
@@ -184,34 +261,62 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let deadline = Instant::now() + Duration::from_mins(2);
     while lab.cluster.runs(&process) {
         drain = !drain;
-        client.set_drain(&layout.instances[0].name, drain, None).await.expect("the others go on");
+        client
+            .set_drain(&layout.instances[0].name, drain, None)
+            .await
+            .expect("the others go on");
         // Large entries soon use up the free pages of the database.
-        client.pause(None, &"x".repeat(4_000)).await.expect("the others go on");
+        client
+            .pause(None, &"x".repeat(4_000))
+            .await
+            .expect("the others go on");
         client.resume().await.expect("the others go on");
         assert!(Instant::now() < deadline, "it runs on with a full disk");
     }
     lab.expect_exit(&process);
     let log_text = fs::read_to_string(log(&lab, &place)).unwrap();
-    let messages: Vec<_> = log_text[beyond..].lines().filter(|line| line.starts_with("twinsite: ")).collect();
-    let [line] = messages.as_slice() else { panic!("one line, please: {}", &log_text[beyond..]) };
-    for part in [&data.display().to_string(), "is full", "make room, then start again"] {
+    let messages: Vec<_> = log_text[beyond..]
+        .lines()
+        .filter(|line| line.starts_with("twinsite: "))
+        .collect();
+    let [line] = messages.as_slice() else {
+        panic!("one line, please: {}", &log_text[beyond..])
+    };
+    for part in [
+        &data.display().to_string(),
+        "is full",
+        "make room, then start again",
+    ] {
         assert!(line.contains(part), "{part:?} is not in {line}");
     }
     assert!(!log_text.contains("panicked"), "{log_text}");
-    let status = lab.wait("the others see it", SOON, |status| !is_reporting(status, place.name.as_str()));
-    assert_eq!(owner(&status).as_deref(), Some(&*holder), "the owner was not involved");
+    let status = lab.wait("the others see it", SOON, |status| {
+        !is_reporting(status, place.name.as_str())
+    });
+    assert_eq!(
+        owner(&status).as_deref(),
+        Some(&*holder),
+        "the owner was not involved"
+    );
 
     fs::remove_file(filler).unwrap();
     lab.cluster.start_process(&process).unwrap();
     let status = lab.wait("it is back with all its data", SOON, all_are_reporting);
-    let found = status["upstreams"].as_array().unwrap().iter().find(|one| one["name"] == upstream).unwrap();
+    let found = status["upstreams"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|one| one["name"] == upstream)
+        .unwrap();
     assert_eq!(found["drain"], drain, "{status:#}");
     lab.stop().await;
     drop(disk);
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let entries = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     entries.filter(|path| path.is_file()).collect()
 }
 
@@ -227,26 +332,56 @@ fn copy(from: &Path, to: &Path) {
 async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
     let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let layout = lab.cluster.layout().clone();
-    let survivor = layout.nodes.iter().find(|node| node.site != layout.nodes[0].site).unwrap().clone();
+    let survivor = layout
+        .nodes
+        .iter()
+        .find(|node| node.site != layout.nodes[0].site)
+        .unwrap()
+        .clone();
     let before = incarnation(&lab.status().unwrap(), survivor.name.as_str());
-    lab.cluster.terminate(&TestCluster::node(&survivor.name)).await.unwrap();
-    let others = layout.nodes.iter().filter(|node| node.name != survivor.name);
+    lab.cluster
+        .terminate(&TestCluster::node(&survivor.name))
+        .await
+        .unwrap();
+    let others = layout
+        .nodes
+        .iter()
+        .filter(|node| node.name != survivor.name);
     let lost: Vec<_> = others.map(|node| node.name.clone()).collect();
-    let refused = lab.cluster.recover(&survivor.name, &lost, false).await.unwrap_err().to_string();
-    assert!(refused.contains("they are a quorum, and no data is lost"), "{refused}");
+    let refused = lab
+        .cluster
+        .recover(&survivor.name, &lost, false)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refused.contains("they are a quorum, and no data is lost"),
+        "{refused}"
+    );
     lab.start_missing();
     // The state may still hold the report of the previous incarnation.
     lab.wait("the cluster is whole again", SOON, |status| {
         all_are_reporting(status) && incarnation(status, survivor.name.as_str()) != before
     });
     lab.cluster
-        .kill_all(&layout.nodes.iter().map(|node| TestCluster::node(&node.name)).collect::<Vec<_>>())
+        .kill_all(
+            &layout
+                .nodes
+                .iter()
+                .map(|node| TestCluster::node(&node.name))
+                .collect::<Vec<_>>(),
+        )
         .await
         .unwrap();
-    lab.cluster.recover(&survivor.name, &lost, false).await.unwrap();
+    lab.cluster
+        .recover(&survivor.name, &lost, false)
+        .await
+        .unwrap();
     // Readers retry at different times, so that some read just after the election.
     let mut readers = tokio::task::JoinSet::new();
-    lab.cluster.start_process(&TestCluster::node(&survivor.name)).unwrap();
+    lab.cluster
+        .start_process(&TestCluster::node(&survivor.name))
+        .unwrap();
     // The timeout of a read includes the node's start and the election.
     let options = ClientOptions {
         timeout: time_limit(SOON),

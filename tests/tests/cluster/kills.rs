@@ -27,7 +27,9 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
     let client = lab.client(&lab.cluster.layout().nodes);
     // The other upstreams keep serving.
     let drained = lab.cluster.layout().instances.iter().step_by(2);
-    let counters: Vec<_> = drained.map(|instance| Arc::new(Counter::new(instance.name.clone()))).collect();
+    let counters: Vec<_> = drained
+        .map(|instance| Arc::new(Counter::new(instance.name.clone())))
+        .collect();
     for round in 0..count("TWINSITE_KILLS", 6) {
         let before = state(&client).await;
         // Every fifth round kills all processes with no commands in flight, so the whole state must come back unchanged.
@@ -37,7 +39,9 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
             for counter in &counters {
                 let earlier = counter.acknowledged();
                 writers.spawn(Arc::clone(counter).increase(client.clone()));
-                wait_until("an acknowledgement", BACK, || counter.acknowledged() > earlier);
+                wait_until("an acknowledgement", BACK, || {
+                    counter.acknowledged() > earlier
+                });
             }
             tokio::time::sleep(Duration::from_millis(random.u64(..KILL_DELAY_MAX_MS))).await;
         }
@@ -58,7 +62,11 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
         if quiet {
             assert_eq!(lasting(&before), lasting(&after), "{what}");
         }
-        assert_eq!(without_drains(lasting(&before)), without_drains(lasting(&after)), "{what}");
+        assert_eq!(
+            without_drains(lasting(&before)),
+            without_drains(lasting(&after)),
+            "{what}"
+        );
         assert_grown(&before, &after, &what);
         for counter in &counters {
             let (stored, acknowledged) = (counter.stored(&after), counter.acknowledged());
@@ -81,7 +89,10 @@ struct Counter {
 
 impl Counter {
     fn new(upstream: UpstreamName) -> Self {
-        Self { upstream, acknowledged: AtomicU64::new(0) }
+        Self {
+            upstream,
+            acknowledged: AtomicU64::new(0),
+        }
     }
 
     fn acknowledged(&self) -> u64 {
@@ -92,15 +103,25 @@ impl Counter {
     async fn increase(self: Arc<Self>, client: Client) {
         loop {
             let next = self.acknowledged() + 1;
-            if client.set_drain(&self.upstream, true, Some(Duration::from_mins(next))).await.is_ok() {
+            if client
+                .set_drain(&self.upstream, true, Some(Duration::from_mins(next)))
+                .await
+                .is_ok()
+            {
                 self.acknowledged.store(next, Ordering::SeqCst);
             }
         }
     }
 
     fn stored(&self, state: &v1::State) -> u64 {
-        let upstream = state.upstreams.iter().find(|found| found.name == self.upstream.as_str()).unwrap();
-        upstream.drain.as_ref().map_or(0, |drain| (drain.deadline_ms - drain.since_ms + 30_000) / 60_000)
+        let upstream = state
+            .upstreams
+            .iter()
+            .find(|found| found.name == self.upstream.as_str())
+            .unwrap();
+        upstream.drain.as_ref().map_or(0, |drain| {
+            (drain.deadline_ms - drain.since_ms + 30_000) / 60_000
+        })
     }
 }
 
@@ -133,7 +154,11 @@ fn lasting(state: &v1::State) -> v1::State {
         node.version.clear();
     }
     for upstream in &mut lasting.upstreams {
-        (upstream.verdict, upstream.since_ms, upstream.announced_since_ms) = (0, 0, 0);
+        (
+            upstream.verdict,
+            upstream.since_ms,
+            upstream.announced_since_ms,
+        ) = (0, 0, 0);
         upstream.evidence.clear();
         (upstream.evidence_age_ms, upstream.invalid_announcement) = (None, None);
         upstream.announced_ip.clear();
@@ -166,23 +191,50 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
         before.revision
     );
     let token = |token: Option<v1::Token>| token.map(|token| (token.generation, token.epoch));
-    assert!(token(after.session_token) >= token(before.session_token), "{what}");
+    assert!(
+        token(after.session_token) >= token(before.session_token),
+        "{what}"
+    );
     for (before, after) in before.floating_ips.iter().zip(&after.floating_ips) {
-        let held = |ip: &v1::FloatingIpState| token(ip.owner.as_ref().and_then(|owner| owner.token));
+        let held =
+            |ip: &v1::FloatingIpState| token(ip.owner.as_ref().and_then(|owner| owner.token));
         assert!(after.revision >= before.revision, "{what}");
-        assert!(held(after) >= held(before), "{what}: {:?} after {:?}", held(after), held(before));
+        assert!(
+            held(after) >= held(before),
+            "{what}: {:?} after {:?}",
+            held(after),
+            held(before)
+        );
     }
     let oldest = after.history.first().map_or(0, |operation| operation.id);
     // The outage of a move is recorded when it ends, which can be after the move.
-    let without_outage =
-        |it: &v1::Operation| v1::Operation { outage_ms: None, outage_at_least: false, ..it.clone() };
+    let without_outage = |it: &v1::Operation| v1::Operation {
+        outage_ms: None,
+        outage_at_least: false,
+        ..it.clone()
+    };
     let history: Vec<_> = after.history.iter().map(without_outage).collect();
-    for operation in before.history.iter().filter(|operation| operation.id >= oldest).map(without_outage) {
-        assert!(history.contains(&operation), "{what}: {operation:?} is not in {history:?}");
+    for operation in before
+        .history
+        .iter()
+        .filter(|operation| operation.id >= oldest)
+        .map(without_outage)
+    {
+        assert!(
+            history.contains(&operation),
+            "{what}: {operation:?} is not in {history:?}"
+        );
     }
     let oldest = after.outages.first().map_or(0, |outage| outage.began_ms);
-    for outage in before.outages.iter().filter(|outage| outage.began_ms >= oldest) {
-        let is_kept = after.outages.iter().any(|it| it.began_ms == outage.began_ms);
+    for outage in before
+        .outages
+        .iter()
+        .filter(|outage| outage.began_ms >= oldest)
+    {
+        let is_kept = after
+            .outages
+            .iter()
+            .any(|it| it.began_ms == outage.began_ms);
         assert!(is_kept, "{what}: {outage:?} is not in {:?}", after.outages);
     }
 }

@@ -13,9 +13,15 @@ use twinsite_tests::{TestCluster, all_are_reporting, owner, retry};
 const SOON: Duration = Duration::from_secs(90);
 
 async fn grown_cluster(grow: impl FnOnce(&mut ClusterSpec)) -> TestCluster {
-    let shape = ClusterShape { announce: AnnounceMode::Site, ..ClusterShape::default() };
+    let shape = ClusterShape {
+        announce: AnnounceMode::Site,
+        ..ClusterShape::default()
+    };
     let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
-    let (mut spec, file) = (lab.cluster.layout().spec(), lab.cluster.directory().join("grown.toml"));
+    let (mut spec, file) = (
+        lab.cluster.layout().spec(),
+        lab.cluster.directory().join("grown.toml"),
+    );
     grow(&mut spec);
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
     lab.ask(&["apply", file.to_str().unwrap()]).assert_success();
@@ -23,11 +29,20 @@ async fn grown_cluster(grow: impl FnOnce(&mut ClusterSpec)) -> TestCluster {
 }
 
 fn count(list: &Value, wanted: impl Fn(&Value) -> bool) -> usize {
-    list.as_array().into_iter().flatten().filter(|item| wanted(item)).count()
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter(|item| wanted(item))
+        .count()
 }
 
 fn incarnations(status: &Value) -> Vec<Value> {
-    status["nodes"].as_array().unwrap().iter().map(|node| node["incarnation"].clone()).collect()
+    status["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| node["incarnation"].clone())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,7 +52,10 @@ async fn thousands_of_upstreams_get_a_verdict_and_can_be_rolled_back() {
         spec.health.interval = HumanDuration(Duration::from_secs(10));
         spec.health.fall = 1;
         for n in 0..MORE {
-            let (name, site) = (format!("more-{n}").parse().unwrap(), spec.sites[n % 2].name.clone());
+            let (name, site) = (
+                format!("more-{n}").parse().unwrap(),
+                spec.sites[n % 2].name.clone(),
+            );
             spec.upstreams.push(UpstreamSpec::new(
                 name,
                 site,
@@ -49,11 +67,17 @@ async fn thousands_of_upstreams_get_a_verdict_and_can_be_rolled_back() {
     let before = lab.wait("the status", SOON, all_are_reporting);
     let after = lab.wait("a verdict on every upstream", SOON, |status| {
         std::thread::sleep(Duration::from_secs(1)); // a status of this size is expensive
-        count(&status["upstreams"], |it| it["verdict"] == "unhealthy") == MORE && all_are_reporting(status)
+        count(&status["upstreams"], |it| it["verdict"] == "unhealthy") == MORE
+            && all_are_reporting(status)
     });
-    assert_eq!((owner(&after), incarnations(&after)), (owner(&before), incarnations(&before)));
+    assert_eq!(
+        (owner(&after), incarnations(&after)),
+        (owner(&before), incarnations(&before))
+    );
     lab.ask(&["spec", "rollback"]).assert_success();
-    lab.wait("the former upstreams", SOON, |status| count(&status["upstreams"], |_| true) < MORE);
+    lab.wait("the former upstreams", SOON, |status| {
+        count(&status["upstreams"], |_| true) < MORE
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,13 +85,16 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
     let mut lab = grown_cluster(|spec| {
         spec.policy.failovers_max = 1;
         let first = spec.floating_ips[0].clone();
-        let IpAddr::V4(address) = first.address else { panic!("{}", first.address) };
+        let IpAddr::V4(address) = first.address else {
+            panic!("{}", first.address)
+        };
         let [a, b, ..] = address.octets();
-        spec.floating_ips.extend((1..FLOATING_IPS_MAX).map(|n| FloatingIpSpec {
-            name: format!("ip-{n}").parse().unwrap(),
-            address: Ipv4Addr::new(a, b, 5, n.try_into().unwrap()).into(),
-            ..first.clone()
-        }));
+        spec.floating_ips
+            .extend((1..FLOATING_IPS_MAX).map(|n| FloatingIpSpec {
+                name: format!("ip-{n}").parse().unwrap(),
+                address: Ipv4Addr::new(a, b, 5, n.try_into().unwrap()).into(),
+                ..first.clone()
+            }));
     })
     .await;
     let served_without = |status: &Value, node: &str| {
@@ -75,12 +102,24 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
             ip["moving"].is_null() && ip["owner"]["node"].as_str().is_some_and(|it| it != node)
         })
     };
-    let placed = lab.wait("every address", SOON, |status| served_without(status, "") == FLOATING_IPS_MAX);
-    retry("every standby", SOON, || lab.is_ready_for_moves().then_some(()).ok_or(String::new()));
+    let placed = lab.wait("every address", SOON, |status| {
+        served_without(status, "") == FLOATING_IPS_MAX
+    });
+    retry("every standby", SOON, || {
+        lab.is_ready_for_moves().then_some(()).ok_or(String::new())
+    });
     let lost = placed["floating_ips"][1]["owner"]["node"].as_str().unwrap();
-    assert!(served_without(&placed, lost) < FLOATING_IPS_MAX / 2 + 1, "{lost} has at least half");
-    lab.cluster.kill(&TestCluster::node(&lost.parse().unwrap())).await.unwrap();
-    lab.wait("the takeover", SOON, |status| served_without(status, lost) == FLOATING_IPS_MAX);
+    assert!(
+        served_without(&placed, lost) < FLOATING_IPS_MAX / 2 + 1,
+        "{lost} has at least half"
+    );
+    lab.cluster
+        .kill(&TestCluster::node(&lost.parse().unwrap()))
+        .await
+        .unwrap();
+    lab.wait("the takeover", SOON, |status| {
+        served_without(status, lost) == FLOATING_IPS_MAX
+    });
 }
 
 mod sample {
@@ -94,18 +133,30 @@ mod sample {
             ("nodes", *NODES.end()),
             ("floating IPs", FLOATING_IPS_MAX),
             ("upstreams", UPSTREAMS_MAX),
-            ("addresses of a dynamic upstream", spec::DYNAMIC_ADDRESSES_MAX),
+            (
+                "addresses of a dynamic upstream",
+                spec::DYNAMIC_ADDRESSES_MAX,
+            ),
             ("regular expressions in all routes", spec::REGEXES_MAX),
             ("any other list", spec::LIST_ENTRIES_MAX),
             ("any other text", spec::TEXT_BYTES_MAX / 1_024),
             ("finished moves", twinsite_model::state::HISTORY_MAX),
-            ("earlier specifications", twinsite_model::state::EARLIER_SPECS_MAX),
+            (
+                "earlier specifications",
+                twinsite_model::state::EARLIER_SPECS_MAX,
+            ),
             ("request ids", twinsite_model::state::REQUESTS_MAX),
-            ("rooms in the embedded store", twinsite_model::state::EMBEDDED_PINS_MAX),
+            (
+                "rooms in the embedded store",
+                twinsite_model::state::EMBEDDED_PINS_MAX,
+            ),
         ] {
-            let cell =
-                page.lines().find_map(|line| line.strip_prefix(&format!("| {row} |"))?.split('|').next());
-            let cell = cell.unwrap_or_else(|| panic!("no row `{row}`")).replace(',', "");
+            let cell = page
+                .lines()
+                .find_map(|line| line.strip_prefix(&format!("| {row} |"))?.split('|').next());
+            let cell = cell
+                .unwrap_or_else(|| panic!("no row `{row}`"))
+                .replace(',', "");
             assert!(
                 cell.split([' ', ';']).any(|word| word == limit.to_string()),
                 "{row}: {cell}, not {limit}"

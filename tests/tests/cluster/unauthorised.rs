@@ -22,8 +22,10 @@ const SOON: Duration = Duration::from_secs(20);
 /// Duration of the connection flood.
 const FLOOD: Duration = Duration::from_secs(6);
 
-const OF_NODES: [&str; 2] =
-    ["/twinsite.internal.v1.NodeService/Ping", "/twinsite.internal.v1.RaftService/Exchange"];
+const OF_NODES: [&str; 2] = [
+    "/twinsite.internal.v1.NodeService/Ping",
+    "/twinsite.internal.v1.RaftService/Exchange",
+];
 const OF_PEOPLE: &str = "/twinsite.v1.ClusterService/GetState";
 
 /// Calls a gRPC method with an empty message.
@@ -33,18 +35,32 @@ async fn ask(
     who: Option<Identity>,
     what: &'static str,
 ) -> Result<(), Status> {
-    let mut tls =
-        ClientTlsConfig::new().ca_certificate(Certificate::from_pem(lab.tls().ca)).domain_name(lab.domain());
+    let mut tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(lab.tls().ca))
+        .domain_name(lab.domain());
     if let Some(who) = who {
         tls = tls.identity(who);
     }
-    let endpoint = Endpoint::from_shared(format!("https://{at}")).unwrap().tls_config(tls).unwrap();
-    let channel =
-        endpoint.timeout(SOON).connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let endpoint = Endpoint::from_shared(format!("https://{at}"))
+        .unwrap()
+        .tls_config(tls)
+        .unwrap();
+    let channel = endpoint
+        .timeout(SOON)
+        .connect()
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))?;
     let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    client
+        .ready()
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))?;
     let codec = ProstCodec::<(), ()>::default();
-    let response = client.unary(tonic::Request::new(()), PathAndQuery::from_static(what), codec);
+    let response = client.unary(
+        tonic::Request::new(()),
+        PathAndQuery::from_static(what),
+        codec,
+    );
     response.await.map(drop)
 }
 
@@ -60,13 +76,22 @@ async fn unauthorised_clients_are_rejected_and_the_cluster_holds() {
 
 async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
     let node = lab.cluster.layout().nodes[0].clone();
-    let (api, peer) = (lab.cluster.layout().api(&node), SocketAddr::new(node.ip, PEER_PORT));
+    let (api, peer) = (
+        lab.cluster.layout().api(&node),
+        SocketAddr::new(node.ip, PEER_PORT),
+    );
     // The names are correct, but the CA is unknown.
     let outsider = CertificateAuthority::new(&lab.cluster.layout().cluster).unwrap();
-    let identity = |made: twinsite_pki::IssuedCertificate| Identity::from_pem(made.certificate, made.key);
+    let identity =
+        |made: twinsite_pki::IssuedCertificate| Identity::from_pem(made.certificate, made.key);
     let node_elsewhere = || identity(outsider.node(NodeId(1), &[node.ip]).unwrap());
-    let admin_elsewhere =
-        || identity(outsider.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap());
+    let admin_elsewhere = || {
+        identity(
+            outsider
+                .person(Role::Admin, &PersonName::new("ada").unwrap())
+                .unwrap(),
+        )
+    };
     for (at, what) in [(peer, OF_NODES[0]), (peer, OF_NODES[1]), (api, OF_PEOPLE)] {
         for who in [None, Some(node_elsewhere()), Some(admin_elsewhere())] {
             let refused = ask(lab, at, who, what).await.unwrap_err();
@@ -117,18 +142,38 @@ async fn recording_relay(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 }
 
 async fn a_replayed_call_has_no_effect(lab: &TestCluster) {
-    let leader = lab.wait("somebody leads", SOON, |status| status["leader"].is_string());
+    let leader = lab.wait("somebody leads", SOON, |status| {
+        status["leader"].is_string()
+    });
     let leader = leader["leader"].as_str().unwrap().parse().unwrap();
-    let api = lab.cluster.layout().api(lab.cluster.layout().node(&leader).unwrap());
+    let api = lab
+        .cluster
+        .layout()
+        .api(lab.cluster.layout().node(&leader).unwrap());
     let (relay, recording) = recording_relay(api).await;
     let client = lab.cluster.directory().join("overheard.toml");
     let text = std::fs::read_to_string(lab.cluster.directory().join("client.toml")).unwrap();
-    let endpoints = text.lines().find(|line| line.starts_with("endpoints")).unwrap();
-    std::fs::write(&client, text.replace(endpoints, &format!("endpoints = [\"{relay}\"]"))).unwrap();
-    let paused = twinsite_tests::run(&["pause", "--for", "10m", "--client", client.to_str().unwrap()]);
+    let endpoints = text
+        .lines()
+        .find(|line| line.starts_with("endpoints"))
+        .unwrap();
+    std::fs::write(
+        &client,
+        text.replace(endpoints, &format!("endpoints = [\"{relay}\"]")),
+    )
+    .unwrap();
+    let paused = twinsite_tests::run(&[
+        "pause",
+        "--for",
+        "10m",
+        "--client",
+        client.to_str().unwrap(),
+    ]);
     assert_eq!(paused.code, 0, "{paused:?}");
     assert_eq!(lab.ask(&["resume"]).code, 0);
-    let before = lab.wait("it is over", SOON, |status| status["paused_until_ms"].is_null());
+    let before = lab.wait("it is over", SOON, |status| {
+        status["paused_until_ms"].is_null()
+    });
 
     let mut again = TcpStream::connect(api).await.unwrap();
     let words = recording.lock().clone();
@@ -151,8 +196,13 @@ async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
     while Instant::now() < until || (opened <= 1_000 && Instant::now() < until + SOON) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(from).unwrap();
-        let connecting = timeout(Duration::from_millis(200), socket.connect(to[opened % to.len()]));
-        let Ok(Ok(mut stream)) = connecting.await else { continue };
+        let connecting = timeout(
+            Duration::from_millis(200),
+            socket.connect(to[opened % to.len()]),
+        );
+        let Ok(Ok(mut stream)) = connecting.await else {
+            continue;
+        };
         opened += 1;
         if opened % 2 == 0 {
             drop(stream.write_all(&[0x16; 300]).await);
@@ -166,21 +216,44 @@ async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
 }
 
 async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
-    let before = lab.wait("a node owns the address", SOON, |status| owner(status).is_some());
+    let before = lab.wait("a node owns the address", SOON, |status| {
+        owner(status).is_some()
+    });
     let layout = lab.cluster.layout();
-    let at = |port| layout.nodes.iter().map(move |node| SocketAddr::new(node.ip, port)).collect::<Vec<_>>();
-    let ports = [at(PEER_PORT), layout.nodes.iter().map(|node| layout.api(node)).collect()].concat();
+    let at = |port| {
+        layout
+            .nodes
+            .iter()
+            .map(move |node| SocketAddr::new(node.ip, port))
+            .collect::<Vec<_>>()
+    };
+    let ports = [
+        at(PEER_PORT),
+        layout.nodes.iter().map(|node| layout.api(node)).collect(),
+    ]
+    .concat();
     let until = Instant::now() + FLOOD;
     let outsiders: Vec<_> = (1..=2)
         .map(|number| {
-            tokio::spawn(flood(format!("127.99.0.{number}:0").parse().unwrap(), ports.clone(), until))
+            tokio::spawn(flood(
+                format!("127.99.0.{number}:0").parse().unwrap(),
+                ports.clone(),
+                until,
+            ))
         })
         .collect();
     while Instant::now() < until {
         let began = Instant::now();
         let status = lab.status().expect("a quorum answers");
-        assert_eq!(status["floating_ips"][0]["owner"]["token"], before["floating_ips"][0]["owner"]["token"]);
-        assert!(began.elapsed() < time_limit(Duration::from_secs(5)), "{:?}", began.elapsed());
+        assert_eq!(
+            status["floating_ips"][0]["owner"]["token"],
+            before["floating_ips"][0]["owner"]["token"]
+        );
+        assert!(
+            began.elapsed() < time_limit(Duration::from_secs(5)),
+            "{:?}",
+            began.elapsed()
+        );
     }
     for outsider in outsiders {
         let opened = outsider.await.unwrap();

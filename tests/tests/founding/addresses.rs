@@ -12,29 +12,42 @@ fn a_node_leaves_no_rules_of_a_former_address() {
         return;
     }
     let hosts = Hosts::new();
-    let [_, found, _, bring, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
-    hosts.run(DESK, &(found.replace(" --https meet.example.org", "") + &bring));
+    let [_, found, _, bring, start, ask] =
+        commands("## From servers to a cluster").try_into().unwrap();
+    hosts.run(
+        DESK,
+        &(found.replace(" --https meet.example.org", "") + &bring),
+    );
     hosts.start_all(&start, &ask);
     let [gra_1, _, sbg_1, sbg_2, _] = HOSTS;
     let apply = |edit: &str| {
         let client = "--client meet/people/admin/client.toml";
         hosts.run(
             DESK,
-            &format!("sed -i '{edit}' meet/cluster.toml; twinsite apply meet/cluster.toml {client}"),
+            &format!(
+                "sed -i '{edit}' meet/cluster.toml; twinsite apply meet/cluster.toml {client}"
+            ),
         );
     };
     let wait_for = |host: &str, has_tables: bool, has_route: bool| {
         retry("the host's rules", SOON, || {
             let outputs = ["nft list ruleset", "ip rule"].map(|command| hosts.run(host, command));
-            let is_right =
-                outputs.each_ref().map(|output| output.contains(ADDRESS)) == [has_tables, has_route];
+            let is_right = outputs.each_ref().map(|output| output.contains(ADDRESS))
+                == [has_tables, has_route];
             is_right.then_some(()).ok_or(format!("{host}: {outputs:?}"))
         });
     };
     let wait_until_served = |client: &str| {
         retry("a response", SOON, || {
-            let output = hosts.shell(client, &format!("curl -sf -m 1 --noproxy '*' http://{ADDRESS}/"));
-            output.status.success().then_some(()).ok_or(format!("{output:?}"))
+            let output = hosts.shell(
+                client,
+                &format!("curl -sf -m 1 --noproxy '*' http://{ADDRESS}/"),
+            );
+            output
+                .status
+                .success()
+                .then_some(())
+                .ok_or(format!("{output:?}"))
         });
     };
 

@@ -45,8 +45,14 @@ impl Tunnels {
 
     /// Waits until every client has a new tunnel, and returns the number of closed ones.
     fn closes(&self, since: Instant) -> usize {
-        let closes = || self.clients.iter().map(|client| client.successes(since).len());
-        wait_until("all tunnels are new", SOON, || closes().all(|count| count > 0) && self.are_open());
+        let closes = || {
+            self.clients
+                .iter()
+                .map(|client| client.successes(since).len())
+        };
+        wait_until("all tunnels are new", SOON, || {
+            closes().all(|count| count > 0) && self.are_open()
+        });
         closes().sum()
     }
 }
@@ -55,7 +61,9 @@ impl Tunnels {
 fn read_slowly(mut connection: Connection) -> bool {
     (0..80).all(|_| {
         sleep(Duration::from_millis(100));
-        connection.read_exact(&mut vec![0; LARGE_BYTES / 80]).is_ok()
+        connection
+            .read_exact(&mut vec![0; LARGE_BYTES / 80])
+            .is_ok()
     })
 }
 
@@ -64,21 +72,29 @@ fn a_switchover_and_a_stop_close_each_tunnel_once_and_finish_downloads() {
     if !are_possible() {
         return;
     }
-    let sites = TwoSites::new(|spec| spec.policy.drain_timeout.0 = SOON).without_relay().serving();
+    let sites = TwoSites::new(|spec| spec.policy.drain_timeout.0 = SOON)
+        .without_relay()
+        .serving();
     let tunnels = Tunnels::open(&sites);
     let request = |path: &'static str| {
         in_namespace(&sites.0.namespace(DESK), move || {
-            retry(path, SOON, || connect().and_then(|mut it| get(&mut it, path, 200).map(|()| it)))
+            retry(path, SOON, || {
+                connect().and_then(|mut it| get(&mut it, path, 200).map(|()| it))
+            })
         })
     };
     let cost = |event: &dyn Fn()| {
-        let (_events, mut download, began) = (request("/events"), request("/download"), Instant::now());
+        let (_events, mut download, began) =
+            (request("/events"), request("/download"), Instant::now());
         // This one ends last, so that the other download does not keep the drain open for it.
         let large = request("/large");
         let slow_client = spawn(move || read_slowly(large));
         event();
         let is_prompt = began.elapsed() < Duration::from_secs(40);
-        let downloads = [download.read_exact(&mut [0; 50]).is_ok(), slow_client.join().unwrap()];
+        let downloads = [
+            download.read_exact(&mut [0; 50]).is_ok(),
+            slow_client.join().unwrap(),
+        ];
         (tunnels.closes(began), downloads, is_prompt)
     };
     let switchover = cost(&|| sites.switch_to("sbg"));
@@ -98,7 +114,9 @@ fn quiet_clients_behind_a_source_filter_follow_a_routed_move() {
     }
     let sites = TwoSites::new(use_provider).without_relay().serving();
     let (tunnels, began) = (Tunnels::open(&sites), Instant::now());
-    sites.ask(&["switchover", "--to", "sbg", "--no-wait"]).assert_success();
+    sites
+        .ask(&["switchover", "--to", "sbg", "--no-wait"])
+        .assert_success();
     assert_eq!(tunnels.closes(began), TUNNELS);
     let took = sites.1.as_ref().unwrap().route_age();
     println!("all clients are back {took:.1?} after the change of the route");
@@ -111,11 +129,20 @@ fn an_instance_loses_only_the_connections_of_a_lost_owner() {
         return;
     }
     let sites = TwoSites::new(|_| {}).serving();
-    let _open = [GRA, DESK]
-        .map(|host| in_namespace(&sites.0.namespace(host), || TcpStream::connect((SBG, 3443)).unwrap()));
-    let has = |host| sites.sh(SBG, "ss -tn state established sport 3443").contains(host);
+    let _open = [GRA, DESK].map(|host| {
+        in_namespace(&sites.0.namespace(host), || {
+            TcpStream::connect((SBG, 3443)).unwrap()
+        })
+    });
+    let has = |host| {
+        sites
+            .sh(SBG, "ss -tn state established sport 3443")
+            .contains(host)
+    };
     assert!(has(GRA));
     sites.sh(ROUTER, "ip link set gra down; ip link set port0 down");
-    wait_until("the connections are gone", Duration::from_secs(10), || !has(GRA));
+    wait_until("the connections are gone", Duration::from_secs(10), || {
+        !has(GRA)
+    });
     assert!(has(DESK));
 }

@@ -12,12 +12,20 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
         return;
     }
     let hosts = Hosts::new();
-    let [_, found, _, bring, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
+    let [_, found, _, bring, start, ask] =
+        commands("## From servers to a cluster").try_into().unwrap();
     let edit = "sed -i 's/^address = \"10.1.0.1:3443\"/address = \"app:3443\"\\ndynamic = true/; s/\"ip_hash\"/\"round_robin\"/' \
                 meet/cluster.toml && twinsite init --spec meet/cluster.toml\n";
-    hosts.run(DESK, &(found.replace(" --https meet.example.org", "") + edit + &bring));
+    hosts.run(
+        DESK,
+        &(found.replace(" --https meet.example.org", "") + edit + &bring),
+    );
     let resolve = |addresses: &[&str]| {
-        let lines = addresses.iter().map(|address| format!("{address} app\\n")).collect::<Vec<_>>().concat();
+        let lines = addresses
+            .iter()
+            .map(|address| format!("{address} app\\n"))
+            .collect::<Vec<_>>()
+            .concat();
         // The name exists only at its own site.
         for host in &HOSTS[..2] {
             hosts.run(host, &format!("printf '{lines}' > /etc/hosts"));
@@ -27,11 +35,19 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
         retry("the verdicts", SOON, || {
             let output = hosts.shell(DESK, &format!("{} --json", ask.lines().next().unwrap()));
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            let upstreams =
-                status["upstreams"].as_array().into_iter().flatten().filter(|it| it["site"] == "gra");
-            let verdicts: Vec<_> =
-                upstreams.map(|it| format!("{} {}", it["name"], it["verdict"]).replace('"', "")).collect();
-            if verdicts == wanted { Ok(()) } else { Err(format!("{verdicts:?}")) }
+            let upstreams = status["upstreams"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|it| it["site"] == "gra");
+            let verdicts: Vec<_> = upstreams
+                .map(|it| format!("{} {}", it["name"], it["verdict"]).replace('"', ""))
+                .collect();
+            if verdicts == wanted {
+                Ok(())
+            } else {
+                Err(format!("{verdicts:?}"))
+            }
         });
     };
     resolve(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]);
@@ -43,15 +59,24 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
         "gra-meet-1-10-1-0-3 unhealthy",
     ]);
     retry("responses of both replicas", SOON, || {
-        let pages = hosts.shell(DESK, "curl -s --noproxy '*' 'http://203.0.113.10/rooms?[1-6]'").stdout;
+        let pages = hosts
+            .shell(
+                DESK,
+                "curl -s --noproxy '*' 'http://203.0.113.10/rooms?[1-6]'",
+            )
+            .stdout;
         let pages = String::from_utf8(pages).unwrap();
-        let names: BTreeSet<_> =
-            ["gra-meet-1", "second"].into_iter().filter(|name| pages.contains(name)).collect();
+        let names: BTreeSet<_> = ["gra-meet-1", "second"]
+            .into_iter()
+            .filter(|name| pages.contains(name))
+            .collect();
         if names.len() == 2 { Ok(()) } else { Err(pages) }
     });
     let client = "--client meet/people/admin/client.toml";
     assert!(
-        hosts.run(DESK, &format!("twinsite apply meet/cluster.toml {client}")).contains("nothing changes")
+        hosts
+            .run(DESK, &format!("twinsite apply meet/cluster.toml {client}"))
+            .contains("nothing changes")
     );
 
     resolve(&["10.1.0.2"]);
@@ -60,7 +85,11 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
     let many: Vec<_> = (1..=65).map(|last| format!("127.0.1.{last}")).collect();
     resolve(&many.iter().map(String::as_str).collect::<Vec<_>>());
     wait_until("a warning that names the host", SOON, || {
-        let logs = HOSTS[..2].iter().map(|host| hosts.run(host, "cat /var/lib/twinsite/twinsite-node.log"));
-        logs.collect::<String>().lines().any(|it| it.contains("only 64 addresses") && it.contains("app:3443"))
+        let logs = HOSTS[..2]
+            .iter()
+            .map(|host| hosts.run(host, "cat /var/lib/twinsite/twinsite-node.log"));
+        logs.collect::<String>()
+            .lines()
+            .any(|it| it.contains("only 64 addresses") && it.contains("app:3443"))
     });
 }

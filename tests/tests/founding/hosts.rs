@@ -54,7 +54,10 @@ done
 
 /// Whether this machine can run hosts. Skips the test otherwise.
 pub(super) fn are_possible() -> bool {
-    [SFTP_SERVER, "/usr/bin/scp"].iter().all(|file| require_file(file).is_some()) && lab_is_possible()
+    [SFTP_SERVER, "/usr/bin/scp"]
+        .iter()
+        .all(|file| require_file(file).is_some())
+        && lab_is_possible()
 }
 
 /// Hosts on one switch, each with its own folders.
@@ -75,8 +78,10 @@ fn must(line: &str) {
 
 impl Hosts {
     pub(super) fn new() -> Self {
-        let this =
-            Self { folder: tempfile::tempdir().unwrap(), prefix: format!("tw-f{}", std::process::id()) };
+        let this = Self {
+            folder: tempfile::tempdir().unwrap(),
+            prefix: format!("tw-f{}", std::process::id()),
+        };
         let switch = this.namespace("switch");
         must(&format!(
             "ip netns add {switch} && ip -n {switch} link add br0 type bridge && ip -n {switch} link set br0 up"
@@ -117,7 +122,10 @@ impl Hosts {
         let data = self.of(host).join("var/lib/twinsite");
         exits::fail_for(&exits::in_logs(&data, false));
 
-        sh(&format!("ip netns pids {} | xargs -r kill -9", self.namespace(host)));
+        sh(&format!(
+            "ip netns pids {} | xargs -r kill -9",
+            self.namespace(host)
+        ));
         fs::remove_dir_all(&data).unwrap();
         fs::create_dir(&data).unwrap();
     }
@@ -138,10 +146,26 @@ impl Hosts {
         });
         let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
         let path = std::env::var("PATH").unwrap_or_default();
-        let script = format!("set -e\n{}\ncd {}\n{line}", mounts.join("\n"), self.folder.path().display());
+        let script = format!(
+            "set -e\n{}\ncd {}\n{line}",
+            mounts.join("\n"),
+            self.folder.path().display()
+        );
         Command::new("ip")
-            .args(["netns", "exec", &self.namespace(host), "unshare", "--mount", "sh", "-c", &script])
-            .env("PATH", format!("{}:{path}", self.folder.path().join("bin").display()))
+            .args([
+                "netns",
+                "exec",
+                &self.namespace(host),
+                "unshare",
+                "--mount",
+                "sh",
+                "-c",
+                &script,
+            ])
+            .env(
+                "PATH",
+                format!("{}:{path}", self.folder.path().join("bin").display()),
+            )
             .env("HOSTS", self.folder.path())
             .env("UNITS", units)
             .envs(require_file(SFTP_SERVER).map(|path| ("SFTP_SERVER", path)))
@@ -166,13 +190,20 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        let logs = HOSTS.iter().chain([&SPARE]).map(|host| self.of(host).join("var/lib/twinsite"));
-        let found: Vec<_> = logs.flat_map(|folder| exits::in_logs(&folder, false)).collect();
+        let logs = HOSTS
+            .iter()
+            .chain([&SPARE])
+            .map(|host| self.of(host).join("var/lib/twinsite"));
+        let found: Vec<_> = logs
+            .flat_map(|folder| exits::in_logs(&folder, false))
+            .collect();
 
         for host in HOSTS.iter().copied().chain([SPARE, DESK, "switch"]) {
             let namespace = self.namespace(host);
             // Kill the processes first, because they would keep a deleted namespace alive.
-            sh(&format!("ip netns pids {namespace} | xargs -r kill -9; ip netns delete {namespace}"));
+            sh(&format!(
+                "ip netns pids {namespace} | xargs -r kill -9; ip netns delete {namespace}"
+            ));
         }
         exits::fail_for(&found);
     }
@@ -189,5 +220,11 @@ fn a_failed_mount_stops_the_command() {
     fs::write(&mount, "#!/bin/sh\nexit 32\n").unwrap();
     fs::set_permissions(mount, fs::Permissions::from_mode(0o755)).unwrap();
     let output = hosts.shell(DESK, "echo unprotected");
-    assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stdout)), (Some(32), ""));
+    assert_eq!(
+        (
+            output.status.code(),
+            &*String::from_utf8_lossy(&output.stdout)
+        ),
+        (Some(32), "")
+    );
 }

@@ -29,7 +29,9 @@ impl Operator {
     /// Returns the shortest line of the guides that starts with these words.
     #[track_caller]
     fn line(&mut self, start: &str) -> &'static str {
-        let found = shell_lines(PAGES).filter(|line| line.starts_with(start)).min_by_key(|line| line.len());
+        let found = shell_lines(PAGES)
+            .filter(|line| line.starts_with(start))
+            .min_by_key(|line| line.len());
         let line = found.unwrap_or_else(|| panic!("the guides have no command `{start}`"));
         self.untyped.remove(line);
         line
@@ -49,8 +51,11 @@ impl Operator {
     /// Types a line of the guides, with values for its placeholders.
     #[track_caller]
     fn types(&mut self, start: &str, values: &[(&str, &str)]) -> String {
-        let line =
-            values.iter().fold(self.line(start).to_owned(), |line, (name, value)| line.replace(name, value));
+        let line = values
+            .iter()
+            .fold(self.line(start).to_owned(), |line, (name, value)| {
+                line.replace(name, value)
+            });
         self.run(&line)
     }
 
@@ -61,13 +66,19 @@ impl Operator {
         retry(what, SOON, || {
             let output = self.hosts.shell(DESK, &command);
             let json = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            (output.status.success() && holds(&json)).then_some(()).ok_or(format!("{output:?}"))
+            (output.status.success() && holds(&json))
+                .then_some(())
+                .ok_or(format!("{output:?}"))
         });
     }
 
     /// Waits until the cluster would accept a move to a site.
     fn wait_for_standby(&mut self, site: &str) {
-        self.wait(&format!("switchover --to {site} --plan"), "a standby", |_| true);
+        self.wait(
+            &format!("switchover --to {site} --plan"),
+            "a standby",
+            |_| true,
+        );
     }
 
     fn return_to_gra(&mut self) {
@@ -77,7 +88,9 @@ impl Operator {
     }
 
     fn wait_for_vote(&mut self, id: u64) {
-        let votes = |member: &Value| member["id"] == id && member["votes"] == true && member["heard"] == true;
+        let votes = |member: &Value| {
+            member["id"] == id && member["votes"] == true && member["heard"] == true
+        };
         self.wait("members list", "the new node's vote", |members| {
             members.as_array().unwrap().iter().any(votes)
         });
@@ -97,7 +110,12 @@ impl Operator {
                 "{line} > {endless}.out &\nuntil [ -s {endless}.out ]; do kill -0 $!; sleep 0.1; done; kill $!"
             ));
         }
-        for change in ["upstream drain", "pause", "switchover --to sbg --plan", "switchover --to sbg"] {
+        for change in [
+            "upstream drain",
+            "pause",
+            "switchover --to sbg --plan",
+            "switchover --to sbg",
+        ] {
             self.types(&format!("twinsite {change}"), &[]);
         }
         assert!(self.run("twinsite status").contains("switch replacement"));
@@ -115,34 +133,62 @@ impl Operator {
     fn change_the_specification(&mut self) {
         self.types("twinsite spec show", &[]);
         self.run("sed -i 's/^failovers_max = .*/failovers_max = 7/' cluster.toml");
-        assert!(self.types("twinsite apply cluster.toml --dry-run", &[]).contains("1 change"));
+        assert!(
+            self.types("twinsite apply cluster.toml --dry-run", &[])
+                .contains("1 change")
+        );
         self.types("twinsite apply", &[]);
         self.types("twinsite spec history", &[]);
-        self.types("twinsite spec rollback", &[(" [--revision N] [--dry-run]", "")]);
+        self.types(
+            "twinsite spec rollback",
+            &[(" [--revision N] [--dry-run]", "")],
+        );
         assert!(!self.run("twinsite spec show").contains("failovers_max = 7"));
     }
 
     fn manage_certificates(&mut self) {
         self.types("twinsite credentials issue ada", &[]);
-        assert!(self.types("twinsite credentials renew", &[]).contains("gra-1: in use"));
+        assert!(
+            self.types("twinsite credentials renew", &[])
+                .contains("gra-1: in use")
+        );
         assert!(self.types("twinsite credentials list", &[]).contains("ada"));
         let listed: Vec<Value> =
-            serde_json::from_str(&self.run("twinsite credentials list --folder meet --json")).unwrap();
-        let of_ada = listed.iter().filter(|certificate| certificate["holder"].to_string().contains("ada"));
-        let serials: Vec<_> = of_ada.map(|certificate| certificate["serial"].as_str().unwrap()).collect();
-        let [old, renewed] = serials[..] else { panic!("{listed:?}") };
+            serde_json::from_str(&self.run("twinsite credentials list --folder meet --json"))
+                .unwrap();
+        let of_ada = listed
+            .iter()
+            .filter(|certificate| certificate["holder"].to_string().contains("ada"));
+        let serials: Vec<_> = of_ada
+            .map(|certificate| certificate["serial"].as_str().unwrap())
+            .collect();
+        let [old, renewed] = serials[..] else {
+            panic!("{listed:?}")
+        };
         let one = self.run(&format!("twinsite credentials withdraw {old} 2>&1"));
-        assert!(one.contains(&format!("ada also has the certificate {renewed}")), "{one}");
+        assert!(
+            one.contains(&format!("ada also has the certificate {renewed}")),
+            "{one}"
+        );
         let all = self.types("twinsite credentials withdraw", &[("NAME", "ada")]);
-        assert!(all.contains(old) && all.contains(renewed) && all.contains(" ada"), "{all}");
+        assert!(
+            all.contains(old) && all.contains(renewed) && all.contains(" ada"),
+            "{all}"
+        );
         let status = "twinsite status --client meet/people/ada/client.toml";
         assert!(!self.hosts.shell(DESK, status).status.success());
-        self.types("twinsite credentials issue NAME", &[("NAME", "ada"), ("ROLE", "viewer")]);
+        self.types(
+            "twinsite credentials issue NAME",
+            &[("NAME", "ada"), ("ROLE", "viewer")],
+        );
         self.run(status);
     }
 
     fn restart_a_host(&mut self) {
-        assert!(self.types("twinsite members wait", &[]).contains("carries no connection"));
+        assert!(
+            self.types("twinsite members wait", &[])
+                .contains("carries no connection")
+        );
         for upgrade in ["systemctl restart", "systemctl reload"] {
             let line = self.line(upgrade);
             self.hosts.run(HOSTS[0], line);
@@ -153,7 +199,8 @@ impl Operator {
     /// Types a line that invites a host, runs the printed command there, and starts the host.
     fn bring_up(&mut self, line: &str, host: &str, id: u64) {
         let command = self.with_client(line);
-        self.hosts.invite(&command, |join| drop(self.hosts.run(host, join)));
+        self.hosts
+            .invite(&command, |join| drop(self.hosts.run(host, join)));
         self.hosts.run(host, &self.start);
         self.wait_for_vote(id);
     }
@@ -161,8 +208,14 @@ impl Operator {
     fn change_hosts(&mut self) {
         let add = self.line("twinsite members add").replace("10.1.0.2", SPARE);
         self.bring_up(&add, SPARE, 6);
-        let rules = self.hosts.run(SPARE, "cd /; twinsite render firewall | nft -f -; nft list ruleset");
-        assert!(rules.contains("dport 7100") && rules.contains("dport 7102"), "{rules}");
+        let rules = self.hosts.run(
+            SPARE,
+            "cd /; twinsite render firewall | nft -f -; nft list ruleset",
+        );
+        assert!(
+            rules.contains("dport 7100") && rules.contains("dport 7102"),
+            "{rules}"
+        );
         self.types("twinsite members remove", &[("NAME", "gra-3")]);
         self.hosts.lose(HOSTS[0]);
         self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
@@ -179,7 +232,9 @@ impl Operator {
         let output = self.types("twinsite credentials withdraw gra-1", &[]);
         assert!(output.contains("gra-1 is cut off"), "{output}");
         self.types("twinsite members remove gra-1", &[]);
-        self.wait("members list", "four members", |members| members.as_array().unwrap().len() == 4);
+        self.wait("members list", "four members", |members| {
+            members.as_array().unwrap().len() == 4
+        });
         self.hosts.lose(HOSTS[0]);
         self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
         let replace = self.line("twinsite members replace");
@@ -189,14 +244,20 @@ impl Operator {
     fn recover_on_sbg_1(&mut self) {
         let survivor = HOSTS[2];
         self.hosts.run(survivor, "systemctl stop twinsite-node");
-        for host in HOSTS.into_iter().chain([SPARE]).filter(|host| *host != survivor) {
+        for host in HOSTS
+            .into_iter()
+            .chain([SPARE])
+            .filter(|host| *host != survivor)
+        {
             self.hosts.lose(host);
         }
 
         let recover = self.line("twinsite recover");
         self.hosts.run(survivor, recover);
         self.hosts.run(survivor, &self.start);
-        self.wait("members list", "a cluster of one node", |members| members.as_array().unwrap().len() == 1);
+        self.wait("members list", "a cluster of one node", |members| {
+            members.as_array().unwrap().len() == 1
+        });
     }
 }
 
@@ -206,10 +267,15 @@ fn the_guides_for_operators_work_as_typed() {
         return;
     }
     let hosts = Hosts::new();
-    let [_, found, _, bring, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
+    let [_, found, _, bring, start, ask] =
+        commands("## From servers to a cluster").try_into().unwrap();
     hosts.run(DESK, &(found + &bring));
     hosts.start_all(&start, &ask);
-    let mut operator = Operator { hosts, start, untyped: shell_lines(PAGES).collect() };
+    let mut operator = Operator {
+        hosts,
+        start,
+        untyped: shell_lines(PAGES).collect(),
+    };
     operator.every_day();
     operator.change_the_specification();
     operator.manage_certificates();

@@ -17,10 +17,14 @@ impl TwoSites {
     /// Starts a server on a host. It ends with the host's namespace.
     fn launch(&self, host: &str, name: &str, command: &str) {
         let log = self.0.folder.path().join(format!("{name}-{host}.log"));
-        self.sh(host, &format!("setsid {command} > {} 2>&1 < /dev/null &", log.display()));
+        self.sh(
+            host,
+            &format!("setsid {command} > {} 2>&1 < /dev/null &", log.display()),
+        );
     }
 
     fn kill_the_node(&self, host: &str) {
-        self.0.run(host, "kill -9 $(cat /run/twinsite/twinsite-node.pid)");
+        self.0
+            .run(host, "kill -9 $(cat /run/twinsite/twinsite-node.pid)");
     }
 }

@@ -23,16 +23,25 @@ impl TwoSites {
     /// Starts the cluster with this module's upstreams.
     pub(super) fn serving(self) -> Self {
         for host in [GRA, SBG] {
-            let listener =
-                in_namespace(&self.0.namespace(host), move || TcpListener::bind((host, 3443)).unwrap());
-            spawn(move || listener.incoming().flatten().for_each(|stream| drop(spawn(|| serve(stream)))));
+            let listener = in_namespace(&self.0.namespace(host), move || {
+                TcpListener::bind((host, 3443)).unwrap()
+            });
+            spawn(move || {
+                listener
+                    .incoming()
+                    .flatten()
+                    .for_each(|stream| drop(spawn(|| serve(stream))))
+            });
         }
         self.start();
         self
     }
 
     /// Repeats an attempt until the result is dropped.
-    pub(super) fn client(&self, mut attempt: impl FnMut() -> io::Result<()> + Send + 'static) -> Client {
+    pub(super) fn client(
+        &self,
+        mut attempt: impl FnMut() -> io::Result<()> + Send + 'static,
+    ) -> Client {
         let successes = Arc::new(Mutex::new(Vec::new()));
         let wanted = Arc::downgrade(&successes);
         let repeat = move || {
@@ -58,12 +67,21 @@ pub(super) struct Client(Arc<Mutex<Vec<Instant>>>);
 
 impl Client {
     pub(super) fn successes(&self, since: Instant) -> Vec<Instant> {
-        self.0.lock().iter().copied().filter(|at| *at > since).collect()
+        self.0
+            .lock()
+            .iter()
+            .copied()
+            .filter(|at| *at > since)
+            .collect()
     }
 
     pub(super) fn longest_gap(&self, since: Instant) -> Duration {
         let times = [vec![since], self.successes(since), vec![Instant::now()]].concat();
-        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+        times
+            .windows(2)
+            .map(|pair| pair[1] - pair[0])
+            .max()
+            .unwrap()
     }
 }
 
@@ -80,7 +98,11 @@ pub(super) fn get(connection: &mut Connection, path: &str, status: u16) -> io::R
         .get_mut()
         .write_all(format!("GET {path} HTTP/1.1\r\nHost: meet\r\n{upgrade}\r\n").as_bytes())?;
     let head = read_head(connection)?;
-    if head.starts_with(&format!("HTTP/1.1 {status}")) { Ok(()) } else { Err(io::Error::other(head)) }
+    if head.starts_with(&format!("HTTP/1.1 {status}")) {
+        Ok(())
+    } else {
+        Err(io::Error::other(head))
+    }
 }
 
 fn read_head(connection: &mut Connection) -> io::Result<String> {
@@ -100,16 +122,19 @@ fn serve(stream: TcpStream) -> io::Result<()> {
         let response = match head.split([' ', '?']).nth(1).unwrap_or_default() {
             "/hang-up" => return Ok(()),
             "/download" => {
-                connection.get_mut().write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 50\r\n\r\n")?;
+                connection
+                    .get_mut()
+                    .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 50\r\n\r\n")?;
                 for _ in 0..50 {
                     connection.get_mut().write_all(b".")?;
                     sleep(Duration::from_millis(100));
                 }
                 continue;
             }
-            "/large" => {
-                &format!("200 OK\r\nContent-Length: {LARGE_BYTES}\r\n\r\n{}", ".".repeat(LARGE_BYTES))
-            }
+            "/large" => &format!(
+                "200 OK\r\nContent-Length: {LARGE_BYTES}\r\n\r\n{}",
+                ".".repeat(LARGE_BYTES)
+            ),
             "/events" => "200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: first\n\n",
             "/tunnel" => {
                 "101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
@@ -119,6 +144,8 @@ fn serve(stream: TcpStream) -> io::Result<()> {
             "/socket.io/" => "200 OK\r\nContent-Length: 12\r\n\r\n0{\"sid\":\"x\"}",
             _ => "200 OK\r\nContent-Length: 0\r\n\r\n",
         };
-        connection.get_mut().write_all(format!("HTTP/1.1 {response}").as_bytes())?;
+        connection
+            .get_mut()
+            .write_all(format!("HTTP/1.1 {response}").as_bytes())?;
     }
 }

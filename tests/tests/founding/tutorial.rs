@@ -13,9 +13,20 @@ pub(crate) const TUTORIAL_HOSTS: [&str; 3] = ["10.1.0.1", "10.2.0.1", "10.3.0.1"
 ///
 /// `run` executes commands on a host, or with `None` on the operator's machine. It returns their output, or an error.
 pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, String>) {
-    let blocks = PAGE.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
-    let [server, describe, start, status, request, switchover, kill, events] =
-        blocks.collect::<Vec<_>>().try_into().unwrap();
+    let blocks = PAGE
+        .split("```sh\n")
+        .skip(1)
+        .filter_map(|block| block.split("```").next());
+    let [
+        server,
+        describe,
+        start,
+        status,
+        request,
+        switchover,
+        kill,
+        events,
+    ] = blocks.collect::<Vec<_>>().try_into().unwrap();
     let [a, b, _] = TUTORIAL_HOSTS;
     run(Some(a), server).unwrap();
     run(Some(b), &server.replace("site-a", "site-b")).unwrap();
@@ -25,13 +36,24 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
     }
     let good = "GOOD: Served, and ready to fail over";
     assert!(PAGE.contains(good));
-    let wait_until_good =
-        || retry("a good status", SOON, || run(None, status).and_then(|text| containing(text, good)));
-    let at_desk = |commands: &str| run(None, &format!("{}\n{commands}", status.lines().next().unwrap()));
+    let wait_until_good = || {
+        retry("a good status", SOON, || {
+            run(None, status).and_then(|text| containing(text, good))
+        })
+    };
+    let at_desk = |commands: &str| {
+        run(
+            None,
+            &format!("{}\n{commands}", status.lines().next().unwrap()),
+        )
+    };
     wait_until_good();
     assert_eq!(at_desk(request).unwrap(), "site-a\n");
     let moved = at_desk(switchover).unwrap();
-    assert!(moved.contains("nothing is done") && moved.ends_with("site-b\n"), "{moved}");
+    assert!(
+        moved.contains("nothing is done") && moved.ends_with("site-b\n"),
+        "{moved}"
+    );
     wait_until_good();
     run(Some(b), kill).unwrap();
     // A person types more slowly than the cluster fails over.
@@ -44,7 +66,11 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
 }
 
 fn containing(text: String, part: &str) -> Result<String, String> {
-    if text.contains(part) { Ok(text) } else { Err(text) }
+    if text.contains(part) {
+        Ok(text)
+    } else {
+        Err(text)
+    }
 }
 
 #[test]
@@ -56,6 +82,10 @@ fn the_tutorial_works_as_typed() {
     type_tutorial(|host, commands| {
         let output = hosts.shell(host.unwrap_or(DESK), commands);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        if output.status.success() { Ok(text) } else { Err(format!("{commands}: {output:?}")) }
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(format!("{commands}: {output:?}"))
+        }
     });
 }

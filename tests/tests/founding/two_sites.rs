@@ -18,7 +18,8 @@ pub(super) const GRA: &str = "10.1.0.1";
 pub(super) const SBG: &str = "10.2.0.1";
 pub(super) const WITNESS: &str = "10.3.0.1";
 pub(super) const ROUTER: &str = "switch";
-pub(super) const FLOATING: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10)), 80);
+pub(super) const FLOATING: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10)), 80);
 pub(super) const SECOND_ENTRANCE: &str = "2001:db8:1::2";
 /// Each host with its port at the switch, its bridge, its public network and its number there.
 const PUBLIC: [(&str, &str, &str, &str, u8); 4] = [
@@ -38,10 +39,17 @@ impl TwoSites {
     pub(super) fn new(edit: impl FnOnce(&mut ClusterSpec)) -> Self {
         let mut this = Self(Hosts::new(), None);
         let router = this.0.namespace(ROUTER);
-        this.sh(ROUTER, "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.arp_ignore=1");
+        this.sh(
+            ROUTER,
+            "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.arp_ignore=1",
+        );
         for (_, _, bridge, network, number) in PUBLIC.into_iter().step_by(2) {
-            let add = format!("ip link add {bridge} address 02:00:00:00:00:0{number} up type bridge");
-            this.sh(ROUTER, &format!("{add}; ip address add {network}.254/24 dev {bridge}"));
+            let add =
+                format!("ip link add {bridge} address 02:00:00:00:00:0{number} up type bridge");
+            this.sh(
+                ROUTER,
+                &format!("{add}; ip address add {network}.254/24 dev {bridge}"),
+            );
         }
         for (host, port, bridge, network, number) in PUBLIC {
             let connect = format!(
@@ -62,14 +70,20 @@ impl TwoSites {
         edit(&mut spec);
         if spec.floating_ips[0].provider.is_routed() {
             let route = move |to: &str| route_behind_source_filter(&router, to);
-            this.1 = Some(ExecProvider::start(this.0.folder.path(), PROVIDER_DELAY, route));
+            this.1 = Some(ExecProvider::start(
+                this.0.folder.path(),
+                PROVIDER_DELAY,
+                route,
+            ));
         }
         fs::write(file, to_toml(&spec).unwrap()).unwrap();
         this.0.run(DESK, "twinsite init --spec meet/cluster.toml");
         for (host, site, ..) in &PUBLIC[..3] {
             this.0.run(
                 host,
-                &format!("cp -r meet/hosts/{site}-1/. /etc/twinsite; mkdir /run/twinsite/announced"),
+                &format!(
+                    "cp -r meet/hosts/{site}-1/. /etc/twinsite; mkdir /run/twinsite/announced"
+                ),
             );
             // The former owner learns of a new route from the others, and so later than they do.
             if let Some(provider) = this.1.as_ref().filter(|_| *host == WITNESS) {
@@ -83,17 +97,30 @@ impl TwoSites {
     pub(super) fn add_ipv6(&self) {
         self.sh(ROUTER, "sysctl -qw net.ipv6.conf.all.forwarding=1");
         for (host, _, bridge, _, number) in PUBLIC {
-            let network = if bridge == "near" { "2001:db8:1:" } else { "2001:db8:2:" };
-            self.sh(ROUTER, &format!("ip address replace {network}:fe/64 dev {bridge} nodad"));
+            let network = if bridge == "near" {
+                "2001:db8:1:"
+            } else {
+                "2001:db8:2:"
+            };
+            self.sh(
+                ROUTER,
+                &format!("ip address replace {network}:fe/64 dev {bridge} nodad"),
+            );
             let address = format!("ip address add {network}:{number}/64 dev eth1 nodad");
-            self.sh(host, &format!("{address}; ip route add default via {network}:fe"));
+            self.sh(
+                host,
+                &format!("{address}; ip route add default via {network}:fe"),
+            );
         }
     }
 
     /// Makes every planned move close the connections.
     pub(super) fn without_relay(self) -> Self {
         for host in [GRA, SBG] {
-            self.0.run(host, "sed -i '1i keep_connections = \"0s\"' /etc/twinsite/node.toml");
+            self.0.run(
+                host,
+                "sed -i '1i keep_connections = \"0s\"' /etc/twinsite/node.toml",
+            );
         }
         self
     }
@@ -101,15 +128,24 @@ impl TwoSites {
     /// Starts the nodes, and waits until `gra` serves and a failover is possible.
     pub(super) fn start(&self) {
         for host in [GRA, SBG, WITNESS] {
-            self.0.run(host, "systemctl enable --now twinsite-guardian twinsite-node");
+            self.0.run(
+                host,
+                "systemctl enable --now twinsite-guardian twinsite-node",
+            );
         }
         if owner(&self.wait("an owner", |status| owner(status).is_some())).unwrap() != "gra-1" {
             self.switch_to("gra");
         }
         // The cluster would otherwise move the leadership in the middle of a test.
         let has_two_entrances = self.wait("the status", |_| true)["floating_ips"][1].is_object();
-        self.insist(&["members", "lead", if has_two_entrances { "wit-1" } else { "sbg-1" }]);
-        self.wait("all is well", |status| status["headline"]["severity"] == "good");
+        self.insist(&[
+            "members",
+            "lead",
+            if has_two_entrances { "wit-1" } else { "sbg-1" },
+        ]);
+        self.wait("all is well", |status| {
+            status["headline"]["severity"] == "good"
+        });
     }
 
     pub(super) fn switch_to(&self, site: &str) {
@@ -119,7 +155,11 @@ impl TwoSites {
     fn insist(&self, arguments: &[&str]) {
         retry(arguments[0], SOON, || {
             let output = self.ask(arguments);
-            if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
+            if output.code == 0 {
+                Ok(())
+            } else {
+                Err(output.out + &output.err)
+            }
         });
     }
 
@@ -141,7 +181,10 @@ impl TwoSites {
     pub(super) fn filter(&self, host: &str, hook: &str, rules: &str) {
         let table = format!("table inet own-{hook}");
         let chain = format!("chain rules {{\ntype filter hook {hook} priority 0\n{rules}\n}}");
-        self.sh(host, &format!("nft 'add {table}; delete {table}; {table} {{\n{chain}\n}}'"));
+        self.sh(
+            host,
+            &format!("nft 'add {table}; delete {table}; {table} {{\n{chain}\n}}'"),
+        );
     }
 
     pub(super) fn ask(&self, arguments: &[&str]) -> CommandOutput {
@@ -153,15 +196,25 @@ impl TwoSites {
 
     #[track_caller]
     pub(super) fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        retry(what, SOON, || self.ask(&["status", "--json"]).json_if(&wanted))
+        retry(what, SOON, || {
+            self.ask(&["status", "--json"]).json_if(&wanted)
+        })
     }
 }
 
 /// Lets a provider route the floating IP. A server's name is the host's number in the public network.
 pub(super) fn use_provider(spec: &mut ClusterSpec) {
     let ip = &mut spec.floating_ips[0];
-    (ip.provider, ip.interface) = (ProviderKind::Exec, Some("lo".to_owned().try_into().unwrap()));
-    for (node, number) in spec.nodes.iter_mut().filter(|node| node.kind.may_own()).zip(["1", "2"]) {
+    (ip.provider, ip.interface) = (
+        ProviderKind::Exec,
+        Some("lo".to_owned().try_into().unwrap()),
+    );
+    for (node, number) in spec
+        .nodes
+        .iter_mut()
+        .filter(|node| node.kind.may_own())
+        .zip(["1", "2"])
+    {
         node.provider_server = Some(ServerName::new(number).unwrap());
     }
 }
@@ -169,7 +222,8 @@ pub(super) fn use_provider(spec: &mut ClusterSpec) {
 /// Routes the floating IP to one host, and drops the packets that another host sends from that address.
 fn route_behind_source_filter(router: &str, number: &str) {
     let (address, table) = (FLOATING.ip(), "table ip sources");
-    let rule = format!("iifname near ip saddr {address} ether saddr != 02:00:00:00:01:0{number} drop");
+    let rule =
+        format!("iifname near ip saddr {address} ether saddr != 02:00:00:00:01:0{number} drop");
     let chain = format!("chain rules {{\ntype filter hook prerouting priority 0\n{rule}\n}}");
     let script = format!(
         "nft 'add {table}; delete {table}; {table} {{\n{chain}\n}}'; ip route replace {address} via 203.0.113.{number}"
@@ -180,5 +234,9 @@ fn route_behind_source_filter(router: &str, number: &str) {
 }
 
 pub(super) fn has_alarm(status: &Value, name: &str) -> bool {
-    status["alarms"].as_array().unwrap().iter().any(|alarm| alarm["name"] == name)
+    status["alarms"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|alarm| alarm["name"] == name)
 }

@@ -36,7 +36,9 @@ pub(crate) fn are_together(all: &[Participant]) -> bool {
     all.iter().all(|one| {
         one.meeting.is_some()
             && one.user.as_ref() == Some(&one.login)
-            && all.iter().all(|other| other.room != one.room || other.meeting == one.meeting)
+            && all
+                .iter()
+                .all(|other| other.room != one.room || other.meeting == one.meeting)
     })
 }
 
@@ -49,22 +51,43 @@ pub(crate) struct Browsers {
 impl Browsers {
     pub(crate) fn start(programs: &SocketIo, lab: &TestCluster, versions: &str) -> Self {
         let layout = lab.cluster.layout();
-        let addresses: Vec<_> = (0..64).map(|number| layout.client(number).to_string()).collect();
+        let addresses: Vec<_> = (0..64)
+            .map(|number| layout.client(number).to_string())
+            .collect();
         let mut command = Command::new("node");
-        command.arg(programs.browsers()).arg("--ca").arg(lab.cluster.directory().join("ca.pem"));
-        command.args(["--url", &format!("https://{}:{HTTPS_PORT}", layout.floating.ip())]);
+        command
+            .arg(programs.browsers())
+            .arg("--ca")
+            .arg(lab.cluster.directory().join("ca.pem"));
+        command.args([
+            "--url",
+            &format!("https://{}:{HTTPS_PORT}", layout.floating.ip()),
+        ]);
         command.args(["--versions", versions, "--from", &addresses.join(",")]);
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        Self { output: BufReader::new(process.stdout.take().unwrap()), process }
+        let mut process = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        Self {
+            output: BufReader::new(process.stdout.take().unwrap()),
+            process,
+        }
     }
 
     /// Runs a command. No participant may ever be rejected.
     pub(crate) fn run(&mut self, command: &str) -> Vec<Participant> {
         writeln!(self.process.stdin.as_mut().unwrap(), "{command}").unwrap();
         let mut line = String::new();
-        assert!(self.output.read_line(&mut line).unwrap() > 0, "`{command}` failed");
+        assert!(
+            self.output.read_line(&mut line).unwrap() > 0,
+            "`{command}` failed"
+        );
         let all: Vec<Participant> = serde_json::from_str(&line).unwrap();
-        assert!(all.iter().all(|one| !one.rejected), "participants cannot come back: {all:?}");
+        assert!(
+            all.iter().all(|one| !one.rejected),
+            "participants cannot come back: {all:?}"
+        );
         all
     }
 
@@ -81,7 +104,10 @@ impl Browsers {
             if holds(&all) {
                 return all;
             }
-            assert!(Instant::now() < deadline, "{what}: not within {timeout:?}: {all:?}");
+            assert!(
+                Instant::now() < deadline,
+                "{what}: not within {timeout:?}: {all:?}"
+            );
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -93,7 +119,8 @@ impl Browsers {
         });
         self.run("speak");
         self.wait("all hear each other", SOON, |all| {
-            all.iter().all(|one| one.heard == all.iter().filter(|other| other.room == one.room).count())
+            all.iter()
+                .all(|one| one.heard == all.iter().filter(|other| other.room == one.room).count())
         })
     }
 }

@@ -28,8 +28,18 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
     if !lab_is_possible() {
         return;
     }
-    let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() };
-    let layout = Layout::on(NetworkMode::Lab, 0, Profile::Wan, &shape, StoreChoice::Embedded);
+    let shape = ClusterShape {
+        nodes_per_site: 1,
+        instances_per_site: 1,
+        ..ClusterShape::default()
+    };
+    let layout = Layout::on(
+        NetworkMode::Lab,
+        0,
+        Profile::Wan,
+        &shape,
+        StoreChoice::Embedded,
+    );
     let network = LabNetwork::up(&layout).unwrap();
     network.enter().unwrap();
     let options = ClusterOptions {
@@ -54,7 +64,12 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
                 .clone()
         };
         let (standby, witness) = (other(true), other(false));
-        let mut lab = Lab { test, owner, standby, witness };
+        let mut lab = Lab {
+            test,
+            owner,
+            standby,
+            witness,
+        };
         lab.wait_for_leader();
         work(&mut lab).await;
         lab.test.stop().await;
@@ -64,29 +79,53 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
 impl Lab {
     fn wait_for_leader(&self) {
         self.test.settle_leader();
-        self.test.wait("the standby leads", SOON, |status| status["leader"] == self.standby.as_str());
+        self.test.wait("the standby leads", SOON, |status| {
+            status["leader"] == self.standby.as_str()
+        });
     }
 
     fn expect_alarm(&self, name: &str) {
         retry(name, ALARM_TIMEOUT, || {
             let arrived = self.test.cluster.notified_alarms();
-            arrived.contains(name).then_some(()).ok_or(format!("the webhook has {arrived:?}"))
+            arrived
+                .contains(name)
+                .then_some(())
+                .ok_or(format!("the webhook has {arrived:?}"))
         });
     }
 
     /// Causes an alarm that is unrelated to the network.
     async fn expect_next_alarm(&mut self) {
-        assert!(!self.test.cluster.notified_alarms().contains("site-unhealthy"));
+        assert!(
+            !self
+                .test
+                .cluster
+                .notified_alarms()
+                .contains("site-unhealthy")
+        );
         let layout = self.test.cluster.layout();
         let site = &layout.node(&self.standby).unwrap().site;
-        let instance = layout.instances.iter().find(|instance| instance.site == *site).unwrap().name.clone();
-        self.test.cluster.kill(&ProcessName::Instance(instance)).await.unwrap();
+        let instance = layout
+            .instances
+            .iter()
+            .find(|instance| instance.site == *site)
+            .unwrap()
+            .name
+            .clone();
+        self.test
+            .cluster
+            .kill(&ProcessName::Instance(instance))
+            .await
+            .unwrap();
         self.expect_alarm("site-unhealthy");
     }
 
     async fn pull_cable(&mut self, node: NodeName, alarm: &str) {
         assert!(!self.test.cluster.notified_alarms().contains(alarm));
-        self.test.cluster.add_network_fault(&node, NetworkFault::NoCarrier).unwrap();
+        self.test
+            .cluster
+            .add_network_fault(&node, NetworkFault::NoCarrier)
+            .unwrap();
         self.expect_alarm(alarm);
         self.expect_next_alarm().await;
     }
@@ -110,11 +149,20 @@ fn alarms_arrive_without_the_cable_of_the_witness() {
 #[test]
 fn alarms_arrive_from_a_leader_without_targets() {
     in_lab(async |lab| {
-        let path = lab.test.cluster.directory().join(lab.standby.as_str()).join("node.toml");
+        let path = lab
+            .test
+            .cluster
+            .directory()
+            .join(lab.standby.as_str())
+            .join("node.toml");
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
         config.remove("notify").unwrap();
         fs::write(path, config.to_string()).unwrap();
-        lab.test.cluster.terminate(&TestCluster::node(&lab.standby)).await.unwrap();
+        lab.test
+            .cluster
+            .terminate(&TestCluster::node(&lab.standby))
+            .await
+            .unwrap();
         lab.test.start_missing();
         lab.wait_for_leader();
         lab.expect_next_alarm().await;

@@ -13,18 +13,22 @@ use twinsite_tests::{LoneNode, program, run_command};
 fn a_missing_configuration() {
     let node = LoneNode::standard();
     fs::remove_file(node.path("cluster.toml")).unwrap();
-    node.run().assert_one_line(&["cluster.toml", "check that the path"]);
+    node.run()
+        .assert_one_line(&["cluster.toml", "check that the path"]);
     fs::remove_file(node.path("node.toml")).unwrap();
-    node.run().assert_one_line(&["node.toml", "check that the path"]);
+    node.run()
+        .assert_one_line(&["node.toml", "check that the path"]);
 }
 
 #[test]
 fn wrong_types_and_unknown_keys() {
     let node = LoneNode::standard();
     node.replace("node.toml", "bootstrap = true", "bootstrap = \"yes\"");
-    node.run().assert_one_line(&["node.toml:3:13: bootstrap: ", "write true or false"]);
+    node.run()
+        .assert_one_line(&["node.toml:3:13: bootstrap: ", "write true or false"]);
     node.replace("node.toml", "bootstrap = \"yes\"", "boostrap = true");
-    node.run().assert_one_line(&["node.toml:3:1: boostrap: ", "did you mean `bootstrap`?"]);
+    node.run()
+        .assert_one_line(&["node.toml:3:1: boostrap: ", "did you mean `bootstrap`?"]);
     node.write("node.toml", "node = [\n");
     node.run().assert_one_line(&["node.toml:1:"]);
     node.write("node.toml", "\0\u{fffd}");
@@ -36,8 +40,12 @@ fn an_endpoint_without_authentication_listens_only_on_loopback() {
     let node = LoneNode::standard();
     let text = node.read("node.toml");
     for table in ["announce", "redis"] {
-        node.write("node.toml", &format!("{table}.listen = \"0.0.0.0:7999\"\n{text}"));
-        node.run().assert_one_line(&[&format!("{table}.listen"), "is reachable from other hosts"]);
+        node.write(
+            "node.toml",
+            &format!("{table}.listen = \"0.0.0.0:7999\"\n{text}"),
+        );
+        node.run()
+            .assert_one_line(&[&format!("{table}.listen"), "is reachable from other hosts"]);
     }
 }
 
@@ -45,14 +53,19 @@ fn an_endpoint_without_authentication_listens_only_on_loopback() {
 fn a_node_that_the_specification_does_not_know() {
     let node = LoneNode::standard();
     node.replace("node.toml", "gra-1", "gra-9");
-    node.run().assert_one_line(&["node.toml", "gra-9", "gra-1, gra-2"]);
+    node.run()
+        .assert_one_line(&["node.toml", "gra-9", "gra-1, gra-2"]);
 }
 
 #[test]
 fn duplicate_ids() {
     let node = LoneNode::standard();
     node.replace("cluster.toml", "id = 2", "id = 1");
-    node.run().assert_one_line(&["cluster.toml", "node[2] (gra-2).id", "already used by node[1] (gra-1).id"]);
+    node.run().assert_one_line(&[
+        "cluster.toml",
+        "node[2] (gra-2).id",
+        "already used by node[1] (gra-1).id",
+    ]);
 }
 
 #[test]
@@ -60,16 +73,30 @@ fn each_mistake_has_a_line_up_to_twenty() {
     let node = LoneNode::standard();
     let text = node.read("cluster.toml");
     let upstream = |number| {
-        format!("[[upstream]]\nname = \"u{number}\"\nsite = \"gar\"\naddress = \"10.9.9.9:{number}\"\n")
+        format!(
+            "[[upstream]]\nname = \"u{number}\"\nsite = \"gar\"\naddress = \"10.9.9.9:{number}\"\n"
+        )
     };
     node.write(
         "cluster.toml",
-        &(1..=25).map(upstream).fold(text.clone() + "\n", |text, upstream| text + &upstream),
+        &(1..=25)
+            .map(upstream)
+            .fold(text.clone() + "\n", |text, upstream| text + &upstream),
     );
     let output = node.run();
-    let lines: Vec<_> = output.err.lines().filter(|line| line.starts_with("twinsite: ")).collect();
-    let first = format!("cluster.toml:{}:1: upstream[", text.matches('\n').count() + 4);
-    assert!(lines[0].contains(&first) && lines[19].contains("(u20).site: "), "{output:?}");
+    let lines: Vec<_> = output
+        .err
+        .lines()
+        .filter(|line| line.starts_with("twinsite: "))
+        .collect();
+    let first = format!(
+        "cluster.toml:{}:1: upstream[",
+        text.matches('\n').count() + 4
+    );
+    assert!(
+        lines[0].contains(&first) && lines[19].contains("(u20).site: "),
+        "{output:?}"
+    );
     assert_eq!(lines[20..], ["twinsite: and 5 more; correct these first"]);
 }
 
@@ -84,7 +111,10 @@ fn a_caddyfile_without_a_site_or_without_an_end_is_refused() {
     ] {
         fs::write(&file, text).unwrap();
         let output = twinsite_tests::run(&["adapt", file.to_str().unwrap(), "--site", "gra"]);
-        assert!(output.code != 0 && output.out.is_empty() && output.err.contains(cause), "{output:?}");
+        assert!(
+            output.code != 0 && output.out.is_empty() && output.err.contains(cause),
+            "{output:?}"
+        );
     }
 }
 
@@ -94,10 +124,20 @@ fn a_caddyfile_may_have_more_sites_than_a_route_has_hosts() {
     let file = folder.path().join("Caddyfile");
     let site = |number| format!("s{number}.example {{\n tls /a.pem /a.key\n respond ok\n}}\n");
     fs::write(&file, (0..101).map(site).collect::<String>()).unwrap();
-    let adapted = twinsite_tests::run(&["adapt", file.to_str().unwrap(), "--json"]).assert_success().json();
-    let redirects =
-        adapted["spec"]["route"].as_array().unwrap().iter().filter(|route| route["redirect"].is_object());
-    assert_eq!(redirects.map(|route| route["hosts"].as_array().unwrap().len()).collect::<Vec<_>>(), [100, 1]);
+    let adapted = twinsite_tests::run(&["adapt", file.to_str().unwrap(), "--json"])
+        .assert_success()
+        .json();
+    let redirects = adapted["spec"]["route"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|route| route["redirect"].is_object());
+    assert_eq!(
+        redirects
+            .map(|route| route["hosts"].as_array().unwrap().len())
+            .collect::<Vec<_>>(),
+        [100, 1]
+    );
 }
 
 #[test]
@@ -106,10 +146,15 @@ fn a_timing_inequality_that_does_not_hold() {
     let text = node.read("cluster.toml");
     node.write(
         "cluster.toml",
-        &text.replacen("profile = \"lan\"", "profile = \"lan\"\ntiming = { lease = \"100ms\" }", 1),
+        &text.replacen(
+            "profile = \"lan\"",
+            "profile = \"lan\"\ntiming = { lease = \"100ms\" }",
+            1,
+        ),
     );
     let output = node.run();
-    let names_a_rule = |line: &str| line.contains("cluster.toml:4:1: timing: ") && line.contains(" < lease`");
+    let names_a_rule =
+        |line: &str| line.contains("cluster.toml:4:1: timing: ") && line.contains(" < lease`");
     assert!(
         output.code == 1 && output.err.lines().filter(|line| names_a_rule(line)).count() == 2,
         "{output:?}"
@@ -121,9 +166,12 @@ fn another_nodes_certificate() {
     let node = LoneNode::standard();
     let authority = CertificateAuthority::new(&node.layout.cluster).unwrap();
     let other = &node.layout.nodes[1];
-    let identity = authority.node(other.id, &node.layout.addresses_of(other)).unwrap();
+    let identity = authority
+        .node(other.id, &node.layout.addresses_of(other))
+        .unwrap();
     node.write("node.pem", &identity.certificate);
-    node.run().assert_one_line(&["node.pem", "node/2", "node/1"]);
+    node.run()
+        .assert_one_line(&["node.pem", "node/2", "node/1"]);
     node.write("node.pem", "nothing");
     node.run().assert_one_line(&["node.pem", "certificate"]);
     node.write("node.key", "nothing");
@@ -134,16 +182,23 @@ fn another_nodes_certificate() {
 #[test]
 fn ports_in_use() {
     let node = LoneNode::standard();
-    let metrics = format!("\n[metrics]\nlisten = \"{}:7102\"\n", node.layout.nodes[0].ip);
+    let metrics = format!(
+        "\n[metrics]\nlisten = \"{}:7102\"\n",
+        node.layout.nodes[0].ip
+    );
     node.write("node.toml", &(node.read("node.toml") + &metrics));
     // The proxy starts only with a guardian.
     let mut guardian = node.spawn("guardian");
-    for (port, key) in
-        [(7100, "node.peer"), (7101, "node.api"), (7102, "metrics.listen"), (8080, "node.http")]
-    {
+    for (port, key) in [
+        (7100, "node.peer"),
+        (7101, "node.api"),
+        (7102, "metrics.listen"),
+        (8080, "node.http"),
+    ] {
         let taken = TcpListener::bind((node.layout.nodes[0].ip, port)).unwrap();
         let address = taken.local_addr().unwrap().to_string();
-        node.run().assert_one_line(&[key, &address, "in use by another program; stop it"]);
+        node.run()
+            .assert_one_line(&[key, &address, "in use by another program; stop it"]);
     }
     LoneNode::end(&mut guardian);
 }
@@ -151,10 +206,17 @@ fn ports_in_use() {
 #[test]
 fn files_that_cannot_be_read() {
     let configuration = ["node.toml", "cluster.toml"];
-    for file in configuration.into_iter().chain(["ca.pem", "node.pem", "node.key"]) {
+    for file in configuration
+        .into_iter()
+        .chain(["ca.pem", "node.pem", "node.key"])
+    {
         let is_configuration = configuration.contains(&file);
         let node = LoneNode::standard();
-        let remedy = if is_configuration { "check that the path is right" } else { "check tls.ca" };
+        let remedy = if is_configuration {
+            "check that the path is right"
+        } else {
+            "check tls.ca"
+        };
         let good = fs::read(node.path(file)).unwrap();
         fs::remove_file(node.path(file)).unwrap();
         node.run().assert_one_line(&[file, "No such file", remedy]);
@@ -186,8 +248,14 @@ fn a_file_that_this_user_may_not_read() {
     } else {
         Command::new(program())
     };
-    command.args(["node", "--config"]).arg(node.path("node.toml"));
-    run_command(command).assert_one_line(&["node.toml", "Permission denied", "this user may read it"]);
+    command
+        .args(["node", "--config"])
+        .arg(node.path("node.toml"));
+    run_command(command).assert_one_line(&[
+        "node.toml",
+        "Permission denied",
+        "this user may read it",
+    ]);
 }
 
 #[test]
@@ -208,8 +276,11 @@ fn an_operator_without_a_valid_certificate() {
         node.layout.cluster
     );
     node.write("client.toml", &client);
-    let output =
-        twinsite_tests::run(&["status", "--client", &node.path("client.toml").display().to_string()]);
+    let output = twinsite_tests::run(&[
+        "status",
+        "--client",
+        &node.path("client.toml").display().to_string(),
+    ]);
     LoneNode::end(&mut process);
     LoneNode::end(&mut guardian);
     output.assert_one_line(&["no node answers"]);

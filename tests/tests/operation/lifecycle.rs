@@ -24,15 +24,21 @@ const FIRST_DAY: &str = "--client laptop/client.toml";
 
 /// Returns the block of the manual that contains this text.
 fn block(text: &str) -> &'static str {
-    let mut blocks = MANUAL.iter().flat_map(|page| page.split("```").skip(1).step_by(2));
-    let found =
-        blocks.find(|block| block.contains(text)).unwrap_or_else(|| panic!("the manual lacks `{text}`"));
+    let mut blocks = MANUAL
+        .iter()
+        .flat_map(|page| page.split("```").skip(1).step_by(2));
+    let found = blocks
+        .find(|block| block.contains(text))
+        .unwrap_or_else(|| panic!("the manual lacks `{text}`"));
     found.split_once('\n').unwrap().1
 }
 
 /// Returns the line of a block in the manual that contains this text, without its comment.
 fn line(text: &str) -> &'static str {
-    let found = block(text).lines().find(|line| line.contains(text)).unwrap();
+    let found = block(text)
+        .lines()
+        .find(|line| line.contains(text))
+        .unwrap();
     found.split(" # ").next().unwrap().trim()
 }
 
@@ -45,14 +51,23 @@ struct Operator {
 
 impl Operator {
     fn status(&self) -> Value {
-        serde_json::from_str(&self.field.try_out(&format!("twinsite status --json {FIRST_DAY}")).out)
-            .unwrap_or_default()
+        serde_json::from_str(
+            &self
+                .field
+                .try_out(&format!("twinsite status --json {FIRST_DAY}"))
+                .out,
+        )
+        .unwrap_or_default()
     }
 
     fn wait(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         retry(what, SOON, || {
             let status = self.status();
-            if holds(&status) { Ok(status) } else { Err(self.field.try_out("twinsite status").out) }
+            if holds(&status) {
+                Ok(status)
+            } else {
+                Err(self.field.try_out("twinsite status").out)
+            }
         })
     }
 
@@ -60,7 +75,9 @@ impl Operator {
     fn wait_until_healthy(&self) -> Value {
         self.wait("a healthy cluster", |status| {
             let nodes = status["nodes"].as_array().into_iter().flatten();
-            let voters = nodes.filter(|node| node["votes"] == true && node["heard"] == true).count();
+            let voters = nodes
+                .filter(|node| node["votes"] == true && node["heard"] == true)
+                .count();
             voters == self.hosts.len() && status["headline"]["severity"] == "good"
         })
     }
@@ -91,7 +108,10 @@ impl Operator {
 
     fn start(&self, name: &str) {
         let host = self.field.host(self.hosts[name]);
-        host.must(&format!("set -e\n{}", block("systemctl enable --now twinsite-guardian")));
+        host.must(&format!(
+            "set -e\n{}",
+            block("systemctl enable --now twinsite-guardian")
+        ));
         if name != "wit-1" {
             host.must(line("enable --now twinsite-redis-endpoint"));
         }
@@ -99,7 +119,10 @@ impl Operator {
 
     /// Types the commands that `init` or `restore` has printed, and starts all hosts.
     fn copy_and_start(&self, printed: &str) {
-        for copy in printed.lines().filter(|line| line.trim_start().starts_with("scp ")) {
+        for copy in printed
+            .lines()
+            .filter(|line| line.trim_start().starts_with("scp "))
+        {
             self.field.type_in(copy);
         }
         self.hosts.keys().for_each(|name| self.start(name));
@@ -111,16 +134,20 @@ impl Operator {
         for address in self.hosts.values() {
             let load = line("twinsite-firewall");
             let known = new.unwrap_or(address).replace('.', "\\.");
-            self.field
-                .host(address)
-                .wait(&format!("{load} && nft list set inet twinsite_host nodes4 | grep -qw '{known}'"));
+            self.field.host(address).wait(&format!(
+                "{load} && nft list set inet twinsite_host nodes4 | grep -qw '{known}'"
+            ));
         }
     }
 
     fn found(&mut self) {
         self.start_instance(3_001);
         self.start_instance(3_002);
-        for (name, address) in [("gra-1", "10.1.0.1"), ("sbg-1", "10.2.0.1"), ("wit-1", "10.3.0.1")] {
+        for (name, address) in [
+            ("gra-1", "10.1.0.1"),
+            ("sbg-1", "10.2.0.1"),
+            ("wit-1", "10.3.0.1"),
+        ] {
             self.boot(name, address);
         }
         self.field.type_in(&format!(
@@ -128,18 +155,25 @@ impl Operator {
              --instance gra={DESK}:3001 --instance sbg={DESK}:3002 --floating-ip {FLOATING} --interface eth0 \
              --https www.example.org --acme-directory https://{DESK}:14000/dir"
         ));
-        self.field.type_in(&format!("cat >> meet/cluster.toml <<'END'\n{}\nEND", block("[[redis.server]]")));
+        self.field.type_in(&format!(
+            "cat >> meet/cluster.toml <<'END'\n{}\nEND",
+            block("[[redis.server]]")
+        ));
         self.field.type_in(
-            &block("> \"$host/credentials/webhook").replace("THE-URL", &format!("http://{DESK}:9000/")),
+            &block("> \"$host/credentials/webhook")
+                .replace("THE-URL", &format!("http://{DESK}:9000/")),
         );
-        self.field.type_in(&block("credentials/redis.password").replace("THE-PASSWORD", PASSWORD));
+        self.field
+            .type_in(&block("credentials/redis.password").replace("THE-PASSWORD", PASSWORD));
         self.copy_and_start(&self.field.type_in("twinsite init --spec meet/cluster.toml"));
         self.field.type_in("cp -r meet/people/admin laptop");
     }
 
     fn add(&mut self, name: &'static str, address: &'static str) {
         self.boot(name, address);
-        let command = line("members add --site").replace("gra", &name[..3]).replace("10.1.0.2", address);
+        let command = line("members add --site")
+            .replace("gra", &name[..3])
+            .replace("10.1.0.2", address);
         self.field.invite(&command, address);
         self.start(name);
         // The other hosts' firewalls still drop the new address.
@@ -150,16 +184,27 @@ impl Operator {
                 "sed 's/^endpoints.*/endpoints = [\"{address}:7101\"]/' /etc/twinsite/client.toml > /etc/twinsite/own.toml; \
                  twinsite check --all --client /etc/twinsite/own.toml; rm /etc/twinsite/own.toml"
             ));
-            output.out.contains(&advice).then_some(()).ok_or(output.out + &output.err)
+            output
+                .out
+                .contains(&advice)
+                .then_some(())
+                .ok_or(output.out + &output.err)
         });
-        assert!(self.status()["nodes"].as_array().unwrap().iter().any(is_learner));
+        assert!(
+            self.status()["nodes"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(is_learner)
+        );
         self.load_firewalls(Some(address));
     }
 
     fn replace(&mut self, name: &'static str, address: &'static str) {
         self.boot(name, address);
         let command = line("members replace gra-1").replace("gra-1", name);
-        self.field.invite(&format!("{command} --address {address}"), address);
+        self.field
+            .invite(&format!("{command} --address {address}"), address);
         self.start(name);
         self.load_firewalls(Some(address));
     }
@@ -201,10 +246,17 @@ impl Operator {
         if self.status()["floating_ips"][0]["owner"]["node"] == leader {
             self.field.type_in("twinsite switchover");
         }
-        self.field.type_in(&format!("twinsite members lead {leader}"));
+        self.field
+            .type_in(&format!("twinsite members lead {leader}"));
         let status = self.wait_until_healthy();
         assert_eq!(status["host_differences"], Value::Array(Vec::new()));
-        assert_eq!(self.field.type_in("twinsite notify test").matches(": sent: ").count(), self.hosts.len());
+        assert_eq!(
+            self.field
+                .type_in("twinsite notify test")
+                .matches(": sent: ")
+                .count(),
+            self.hosts.len()
+        );
 
         let owner = &status["floating_ips"][0]["owner"];
         let host = self.field.host(self.hosts[owner["node"].as_str().unwrap()]);
@@ -213,26 +265,42 @@ impl Operator {
             now["quorum"] == true && now["floating_ips"][0]["owner"]["token"] != owner["token"]
         });
         self.wait_until_healthy();
-        let moves: Vec<Value> = serde_json::from_str(&self.field.type_in("twinsite events --json")).unwrap();
+        let moves: Vec<Value> =
+            serde_json::from_str(&self.field.type_in("twinsite events --json")).unwrap();
         let crash = moves.iter().rfind(|it| it["kind"] != "switchover").unwrap();
         assert!(
             crash["reason"] == "owner-released" && crash["outage_ms"].as_u64() < Some(1_000),
             "{step}: {crash:#}"
         );
 
-        self.field.type_in(&format!("twinsite breaker reset && twinsite members lead {leader}"));
+        self.field.type_in(&format!(
+            "twinsite breaker reset && twinsite members lead {leader}"
+        ));
         self.expect_alarm(leader);
         self.wait_until_healthy();
-        println!("{step}: done after {:.0?}; a crash took {} ms", self.began.elapsed(), crash["outage_ms"]);
+        println!(
+            "{step}: done after {:.0?}; a crash took {} ms",
+            self.began.elapsed(),
+            crash["outage_ms"]
+        );
     }
 
     fn expect_no_word_of_meetings(&self) {
-        let queries =
-            ["status", "explain", "top", "events", "switchover --plan", "upstream list", "check --all"];
+        let queries = [
+            "status",
+            "explain",
+            "top",
+            "events",
+            "switchover --plan",
+            "upstream list",
+            "check --all",
+        ];
         for query in queries {
             let output = self.field.type_in(&format!("twinsite {query}"));
             assert!(
-                ["meeting", "media", "room", "announced", "ANNOUNCES"].iter().all(|it| !output.contains(it)),
+                ["meeting", "media", "room", "announced", "ANNOUNCES"]
+                    .iter()
+                    .all(|it| !output.contains(it)),
                 "{output}"
             );
         }
@@ -244,13 +312,17 @@ impl Operator {
         }
         retry("no quorum", SOON, || {
             let output = self.field.try_out(&format!("twinsite status {FIRST_DAY}"));
-            if output.code == 3 { Ok(()) } else { Err(output.out + &output.err) }
+            if output.code == 3 {
+                Ok(())
+            } else {
+                Err(output.out + &output.err)
+            }
         });
         self.lose("sbg-2");
         let recover = line("twinsite recover --config");
-        self.field
-            .host(self.hosts["sbg-1"])
-            .must(&format!("systemctl stop twinsite-node && {recover} && systemctl start twinsite-node"));
+        self.field.host(self.hosts["sbg-1"]).must(&format!(
+            "systemctl stop twinsite-node && {recover} && systemctl start twinsite-node"
+        ));
         self.wait("one member", |status| {
             status["quorum"] == true && status["nodes"].as_array().is_some_and(|it| it.len() == 1)
         });
@@ -267,12 +339,18 @@ impl Operator {
 #[test]
 fn a_cluster_outlives_all_its_hosts_by_the_manual() {
     let Some(root) = DebianContainer::root() else {
-        return skip("there is no Debian to try it on; `cargo xtask accept packages` makes one, as root");
+        return skip(
+            "there is no Debian to try it on; `cargo xtask accept packages` makes one, as root",
+        );
     };
     if require("pebble").is_none() || require("curl").is_none() {
         return;
     }
-    let mut operator = Operator { field: Field::new(root), hosts: BTreeMap::new(), began: Instant::now() };
+    let mut operator = Operator {
+        field: Field::new(root),
+        hosts: BTreeMap::new(),
+        began: Instant::now(),
+    };
     operator.found();
     operator.verify("founded", "wit-1");
     operator.expect_no_word_of_meetings();
@@ -281,9 +359,15 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
     operator.add("sbg-2", "10.2.0.2");
     operator.verify("two hosts added", "sbg-2");
 
-    for (name, address) in [("gra-1", "10.1.0.11"), ("sbg-1", "10.2.0.11"), ("wit-1", "10.3.0.11")] {
+    for (name, address) in [
+        ("gra-1", "10.1.0.11"),
+        ("sbg-1", "10.2.0.11"),
+        ("wit-1", "10.3.0.11"),
+    ] {
         operator.lose(name);
-        operator.wait("the loss", |status| status["quorum"] == true && status["tolerated_failures"] == 1);
+        operator.wait("the loss", |status| {
+            status["quorum"] == true && status["tolerated_failures"] == 1
+        });
         operator.replace(name, address);
         operator.wait_until_healthy();
     }
@@ -293,8 +377,19 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
     operator.replace("gra-1", "10.1.0.21");
     operator.replace("wit-1", "10.3.0.21");
     operator.verify("recovered and grown back", "wit-1");
-    assert!(operator.field.type_in("cat meet/cluster.toml").contains("# The address that clients use"));
-    assert!(!operator.field.type_in("twinsite events").contains("-> node "), "a removed node has no name");
+    assert!(
+        operator
+            .field
+            .type_in("cat meet/cluster.toml")
+            .contains("# The address that clients use")
+    );
+    assert!(
+        !operator
+            .field
+            .type_in("twinsite events")
+            .contains("-> node "),
+        "a removed node has no name"
+    );
 
     operator.field.type_in(line("twinsite backup --folder"));
     for (name, address) in operator.hosts.clone() {
@@ -309,7 +404,9 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
 #[test]
 fn the_tutorial_works_with_the_package() {
     let Some(root) = DebianContainer::root() else {
-        return skip("there is no Debian to try it on; `cargo xtask accept packages` makes one, as root");
+        return skip(
+            "there is no Debian to try it on; `cargo xtask accept packages` makes one, as root",
+        );
     };
     if require("pebble").is_none() || require("curl").is_none() {
         return;
@@ -320,9 +417,15 @@ fn the_tutorial_works_with_the_package() {
     }
     type_tutorial(|host, commands| {
         let output = match host {
-            Some(host) => field.host(host).run(&format!("set -e; cd /root\n{commands}")),
+            Some(host) => field
+                .host(host)
+                .run(&format!("set -e; cd /root\n{commands}")),
             None => field.try_out(commands),
         };
-        if output.code == 0 { Ok(output.out) } else { Err(format!("{commands}: {output:?}")) }
+        if output.code == 0 {
+            Ok(output.out)
+        } else {
+            Err(format!("{commands}: {output:?}"))
+        }
     });
 }

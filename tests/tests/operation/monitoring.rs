@@ -33,7 +33,10 @@ impl Exported {
             let name = line.split(['{', ' ']).next().unwrap_or_default();
             self.names.insert(name.to_owned());
             for found in label.captures_iter(line) {
-                self.labels.entry(found[1].to_owned()).or_default().insert(found[2].to_owned());
+                self.labels
+                    .entry(found[1].to_owned())
+                    .or_default()
+                    .insert(found[2].to_owned());
             }
         }
     }
@@ -42,8 +45,10 @@ impl Exported {
     fn missing(&self, query: &str) -> Vec<String> {
         let name = Regex::new(r"\b(twinsite|process)_[a-z_]+\b").unwrap();
         let unknown = name.find_iter(query).map(|found| found.as_str());
-        let mut missing: Vec<_> =
-            unknown.filter(|name| !self.names.contains(*name)).map(str::to_owned).collect();
+        let mut missing: Vec<_> = unknown
+            .filter(|name| !self.names.contains(*name))
+            .map(str::to_owned)
+            .collect();
         let matcher = Regex::new(r#"([a-z_]+)="([^"$]*)""#).unwrap();
         for found in matcher.captures_iter(query) {
             let seen = self.labels.get(&found[1]);
@@ -53,8 +58,14 @@ impl Exported {
         }
         let grouping = Regex::new(r"(?:by|on) \(([a-z_, ]+)\)").unwrap();
         for found in grouping.captures_iter(query) {
-            let labels = found[1].split(", ").filter(|label| !OF_PROMETHEUS.contains(label));
-            missing.extend(labels.filter(|label| !self.labels.contains_key(*label)).map(str::to_owned));
+            let labels = found[1]
+                .split(", ")
+                .filter(|label| !OF_PROMETHEUS.contains(label));
+            missing.extend(
+                labels
+                    .filter(|label| !self.labels.contains_key(*label))
+                    .map(str::to_owned),
+            );
         }
         missing
     }
@@ -65,11 +76,18 @@ fn scrape(address: SocketAddr) -> String {
     let (head, page) = response.split_once("\r\n\r\n").unwrap();
     // Prometheus 3 rejects a response without this header.
     assert!(
-        head.lines().any(|line| line == "content-type: text/plain; version=0.0.4; charset=utf-8"),
+        head.lines()
+            .any(|line| line == "content-type: text/plain; version=0.0.4; charset=utf-8"),
         "{head}"
     );
-    for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        assert!(page.contains(&format!("# HELP {name} ")), "{name} is missing in docs/reference/metrics.md");
+    for name in page
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
+    {
+        assert!(
+            page.contains(&format!("# HELP {name} ")),
+            "{name} is missing in docs/reference/metrics.md"
+        );
     }
     page.to_owned()
 }
@@ -77,7 +95,10 @@ fn scrape(address: SocketAddr) -> String {
 /// Returns the queries of the alerts, which may span several lines.
 fn alert_queries() -> Vec<String> {
     let query = Regex::new(r"(?m)^        expr: (\|\n(?: {10}.*\n)+|.*\n)").unwrap();
-    query.captures_iter(ALERTS).map(|found| found[1].to_owned()).collect()
+    query
+        .captures_iter(ALERTS)
+        .map(|found| found[1].to_owned())
+        .collect()
 }
 
 fn dashboard_queries(value: &Value) -> Vec<String> {
@@ -103,18 +124,30 @@ mod sample {
         let dashboard = dashboard_queries(&serde_json::from_str(DASHBOARD).unwrap());
         assert_eq!(alerts.len(), ALERTS.matches("- alert: ").count());
         assert!(dashboard.len() > 20, "{dashboard:?}");
-        let shape = ClusterShape { https: true, managed_redis: true, ..ClusterShape::default() };
+        let shape = ClusterShape {
+            https: true,
+            managed_redis: true,
+            ..ClusterShape::default()
+        };
         let lab = TestCluster::start_shaped(StoreChoice::Embedded, profile(), shape).await;
-        let nodes: Vec<_> =
-            lab.cluster.layout().nodes.iter().map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
+        let nodes: Vec<_> = lab
+            .cluster
+            .layout()
+            .nodes
+            .iter()
+            .map(|node| SocketAddr::new(node.ip, METRICS_PORT))
+            .collect();
         // Nodes read certificates and probe upstreams shortly after their start, so some metrics appear late.
         let exported = retry("every queried metric", SOON, || {
             let mut exported = Exported::default();
             for node in &nodes {
                 exported.take(&scrape(*node));
             }
-            let missing: Vec<_> =
-                alerts.iter().chain(&dashboard).flat_map(|query| exported.missing(query)).collect();
+            let missing: Vec<_> = alerts
+                .iter()
+                .chain(&dashboard)
+                .flat_map(|query| exported.missing(query))
+                .collect();
             if missing.is_empty() {
                 Ok(exported)
             } else {
@@ -122,7 +155,12 @@ mod sample {
             }
         });
         // The check must detect an unknown metric, label and label value.
-        assert_eq!(exported.missing(r#"sum by (jib) (twinsite_leeds{alarm="drift", class="6xx"})"#).len(), 3);
+        assert_eq!(
+            exported
+                .missing(r#"sum by (jib) (twinsite_leeds{alarm="drift", class="6xx"})"#)
+                .len(),
+            3
+        );
     }
 
     #[test]
@@ -132,8 +170,10 @@ mod sample {
             let name = &found[1];
             let runbook = format!("runbook: \"docs/alarms.md#{}\"", name.to_lowercase());
             assert!(ALERTS.contains(&runbook), "{runbook}");
-            let section =
-                GUIDE.split(&format!("\n### {name}\n")).nth(1).unwrap_or_else(|| panic!("no section {name}"));
+            let section = GUIDE
+                .split(&format!("\n### {name}\n"))
+                .nth(1)
+                .unwrap_or_else(|| panic!("no section {name}"));
             let section = section.split("\n#").next().unwrap();
             for part in ["*Means:*", "*Look:*", "*Do:*"] {
                 assert!(section.contains(part), "{name}: {part}");
@@ -146,12 +186,18 @@ mod sample {
     fn every_metric_in_the_sources_has_a_description() {
         let mut grep = Command::new("grep");
         let definition = r#"(counter!|gauge!|histogram!|page\.\w+)\("\Ktwinsite_\w+"#;
-        grep.args(["-rhoP", "--include=*.rs", definition, concat!(env!("CARGO_MANIFEST_DIR"), "/../crates")]);
+        grep.args([
+            "-rhoP",
+            "--include=*.rs",
+            definition,
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../crates"),
+        ]);
         let names = String::from_utf8(grep.output().unwrap().stdout).unwrap();
         assert!(names.lines().count() > 50, "{names}");
         for name in names.lines() {
             assert!(
-                include_str!("../../../docs/reference/metrics.md").contains(&format!("| `{name}` |")),
+                include_str!("../../../docs/reference/metrics.md")
+                    .contains(&format!("| `{name}` |")),
                 "{name}"
             );
         }

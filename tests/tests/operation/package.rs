@@ -88,9 +88,24 @@ pub(crate) fn pack(to: &Path) -> PathBuf {
     if !package.exists() {
         fs::remove_dir_all(&folder).ok();
         let mut command = Command::new(program().with_file_name("xtask"));
-        command.args(["package", "--program"]).arg(program()).arg("--to").arg(&folder);
-        command.env("DPKG_DEB_COMPRESSOR_TYPE", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
-        fs::rename(run_command(command).assert_success().out.lines().last().unwrap(), &package).unwrap();
+        command
+            .args(["package", "--program"])
+            .arg(program())
+            .arg("--to")
+            .arg(&folder);
+        command
+            .env("DPKG_DEB_COMPRESSOR_TYPE", "gzip")
+            .env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
+        fs::rename(
+            run_command(command)
+                .assert_success()
+                .out
+                .lines()
+                .last()
+                .unwrap(),
+            &package,
+        )
+        .unwrap();
     }
     let copy = to.join("twinsite_test_all.deb");
     fs::copy(package, &copy).map(|_| copy).unwrap()
@@ -100,8 +115,12 @@ pub(crate) fn pack(to: &Path) -> PathBuf {
 fn write_configuration(folder: &Path) {
     let cluster = ClusterName::new("meet").unwrap();
     let authority = CertificateAuthority::new(&cluster).unwrap();
-    let node = authority.node(NodeId(1), &["10.1.0.1".parse().unwrap()]).unwrap();
-    let admin = authority.person(Role::Admin, &"eva".parse().unwrap()).unwrap();
+    let node = authority
+        .node(NodeId(1), &["10.1.0.1".parse().unwrap()])
+        .unwrap();
+    let admin = authority
+        .person(Role::Admin, &"eva".parse().unwrap())
+        .unwrap();
     fs::create_dir(folder.join("credentials")).unwrap();
     for (file, text) in [
         ("cluster.toml", CLUSTER),
@@ -109,7 +128,10 @@ fn write_configuration(folder: &Path) {
         ("credentials/ca.pem", authority.pem()),
         ("credentials/node.pem", &node.certificate),
         ("credentials/node.key", &node.key),
-        ("admin.toml", &CLIENT.replace("credentials/node", "credentials/admin")),
+        (
+            "admin.toml",
+            &CLIENT.replace("credentials/node", "credentials/admin"),
+        ),
         ("credentials/admin.pem", &admin.certificate),
         ("credentials/admin.key", &admin.key),
         ("credentials/redis.password", "not used here"),
@@ -148,8 +170,8 @@ fn the_package_installs_runs_upgrades_and_purges_cleanly() {
 
 #[test]
 fn the_image_runs_the_demo() {
-    let Some(root) =
-        DebianContainer::root().filter(|_| Command::new("buildah").arg("--version").output().is_ok())
+    let Some(root) = DebianContainer::root()
+        .filter(|_| Command::new("buildah").arg("--version").output().is_ok())
     else {
         return skip(
             "it needs buildah and a Debian root; `cargo xtask accept packages` provides both, as root",
@@ -174,32 +196,75 @@ fn the_image_runs_the_demo() {
     };
     buildah(&["from", "--name=base", "scratch"]);
     // A small base saves time, because this storage driver copies it for every layer.
-    fs::write(context.path().join("ignored"), "var/cache\nvar/lib\nusr/share\nusr/lib/python3*\n").unwrap();
+    fs::write(
+        context.path().join("ignored"),
+        "var/cache\nvar/lib\nusr/share\nusr/lib/python3*\n",
+    )
+    .unwrap();
     let root = root.to_str().unwrap();
-    buildah(&["add", "--ignorefile=ignored", "--contextdir", root, "base", root, "/"]);
+    buildah(&[
+        "add",
+        "--ignorefile=ignored",
+        "--contextdir",
+        root,
+        "base",
+        root,
+        "/",
+    ]);
     buildah(&["commit", "base", "localhost/base"]);
-    let recipe = concat!("--file=", env!("CARGO_MANIFEST_DIR"), "/../deploy/docker/Dockerfile");
-    buildah(&["build", "--pull-never", "--build-arg=BASE=localhost/base", "--tag=twinsite", recipe, "."]);
+    let recipe = concat!(
+        "--file=",
+        env!("CARGO_MANIFEST_DIR"),
+        "/../deploy/docker/Dockerfile"
+    );
+    buildah(&[
+        "build",
+        "--pull-never",
+        "--build-arg=BASE=localhost/base",
+        "--tag=twinsite",
+        recipe,
+        ".",
+    ]);
     buildah(&["from", "--pull-never", "--name=demo", "localhost/twinsite"]);
     buildah(&["run", "demo", "sh", "-c", DEMO]);
 }
 
 fn runs_the_demo_without_the_tools(machine: &DebianContainer) {
     machine.must(DEMO);
-    machine.run("twinsite sim --seeds 1").assert_one_line(&["install the package twinsite-tools"]);
+    machine
+        .run("twinsite sim --seeds 1")
+        .assert_one_line(&["install the package twinsite-tools"]);
 }
 
 fn installed_without_a_start(machine: &DebianContainer, package: &str) {
     let output = machine.must(&format!("dpkg --install {package}"));
     assert!(output.contains("nothing runs yet"), "{output}");
     for service in SERVICES.into_iter().chain([REDIS_ENDPOINT]) {
-        assert_eq!(machine.run(&format!("systemctl is-enabled {service}")).out.trim(), "disabled");
+        assert_eq!(
+            machine
+                .run(&format!("systemctl is-enabled {service}"))
+                .out
+                .trim(),
+            "disabled"
+        );
         // Without a configuration the service stays inactive, and does not fail.
         machine.must(&format!("systemctl start {service}"));
-        assert_eq!(machine.run(&format!("systemctl is-active {service}")).out.trim(), "inactive");
-        let verified = machine.run(&format!("systemd-analyze verify --man=no {service}.service"));
-        assert!(verified.code == 0 && verified.err.is_empty(), "{verified:?}");
-        let exposure = format!("systemd-analyze security --no-pager --threshold={EXPOSURE_MAX} {service}");
+        assert_eq!(
+            machine
+                .run(&format!("systemctl is-active {service}"))
+                .out
+                .trim(),
+            "inactive"
+        );
+        let verified = machine.run(&format!(
+            "systemd-analyze verify --man=no {service}.service"
+        ));
+        assert!(
+            verified.code == 0 && verified.err.is_empty(),
+            "{verified:?}"
+        );
+        let exposure =
+            format!("systemd-analyze security --no-pager --threshold={EXPOSURE_MAX} {service}");
         machine.must(&exposure);
     }
     let owners = machine.must("stat --format='%U:%G %a' /etc/twinsite /etc/twinsite/credentials");
@@ -208,7 +273,9 @@ fn installed_without_a_start(machine: &DebianContainer, package: &str) {
 
 fn configured_and_started(machine: &DebianContainer) {
     for arguments in [
-        &["link", "add", "eth0", "type", "veth", "peer", "name", "switch"][..],
+        &[
+            "link", "add", "eth0", "type", "veth", "peer", "name", "switch",
+        ][..],
         &["link", "set", "switch", "up"],
         &["link", "set", "eth0", "up"],
         &["address", "add", "10.1.0.1/24", "dev", "eth0"],
@@ -219,8 +286,12 @@ fn configured_and_started(machine: &DebianContainer) {
     machine.must("cp /usr/share/doc/twinsite/examples/node.toml /etc/twinsite");
     machine.must("chmod 700 /etc/twinsite/credentials && chmod 600 /etc/twinsite/credentials/*");
     // `check` runs as root, and the service does not.
-    let closed = machine.run("chmod 700 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
-    assert!(closed.code == 1 && closed.out.contains("chmod g+rx /etc/twinsite"), "{closed:?}");
+    let closed =
+        machine.run("chmod 700 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
+    assert!(
+        closed.code == 1 && closed.out.contains("chmod g+rx /etc/twinsite"),
+        "{closed:?}"
+    );
     machine.must("chmod 750 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
     machine.must("systemctl enable --now twinsite-guardian twinsite-node");
     // A meeting instance runs as another user, and must be able to read its announcement.
@@ -239,24 +310,37 @@ fn serves_as_the_local_redis(machine: &DebianContainer) {
     machine.must("cp --archive /etc/twinsite /var/tmp/before");
     for (file, lines) in [
         ("cluster.toml", "url = \"redis://10.1.0.9:6379\""),
-        ("node.toml", "listen = \"127.0.0.1:6379\"\\nsocket = \"/run/twinsite-redis/redis.sock\""),
+        (
+            "node.toml",
+            "listen = \"127.0.0.1:6379\"\\nsocket = \"/run/twinsite-redis/redis.sock\"",
+        ),
     ] {
-        machine.must(&format!("printf '\\n[redis]\\n{lines}\\n' >> /etc/twinsite/{file}"));
+        machine.must(&format!(
+            "printf '\\n[redis]\\n{lines}\\n' >> /etc/twinsite/{file}"
+        ));
     }
     machine.run(&format!("systemctl restart {REDIS_ENDPOINT}"));
-    machine.wait(&format!("journalctl --unit {REDIS_ENDPOINT} | grep 'section with `twinsite apply`'"));
+    machine.wait(&format!(
+        "journalctl --unit {REDIS_ENDPOINT} | grep 'section with `twinsite apply`'"
+    ));
     machine.must("twinsite apply /etc/twinsite/cluster.toml --client /etc/twinsite/admin.toml");
     machine.wait(&format!("systemctl restart {REDIS_ENDPOINT}"));
     let ping = "import socket; s = socket.socket(socket.AF_UNIX); s.connect(\"/run/twinsite-redis/redis.sock\"); \
                 s.send(b\"PING\\r\\n\"); print(s.recv(9))";
     for _ in 0..2 {
         machine.must(&format!("systemctl restart {REDIS_ENDPOINT}"));
-        let output = machine.must(&format!("setpriv --reuid=nobody --clear-groups python3 -c '{ping}'"));
+        let output = machine.must(&format!(
+            "setpriv --reuid=nobody --clear-groups python3 -c '{ping}'"
+        ));
         assert!(output.contains("+PONG"), "{output}");
     }
-    machine.must(&format!("systemctl stop {REDIS_ENDPOINT} && test -d /run/twinsite-redis"));
+    machine.must(&format!(
+        "systemctl stop {REDIS_ENDPOINT} && test -d /run/twinsite-redis"
+    ));
     machine.must("twinsite spec rollback --client /etc/twinsite/admin.toml");
-    machine.must("cp --archive /var/tmp/before/*.toml /etc/twinsite && rm --recursive /var/tmp/before");
+    machine.must(
+        "cp --archive /var/tmp/before/*.toml /etc/twinsite && rm --recursive /var/tmp/before",
+    );
 }
 
 /// The node is not root: capabilities grant the port, the address and its rules.
@@ -265,15 +349,23 @@ fn holds_the_address(machine: &DebianContainer) {
     machine.wait(&format!("{status} '\"quorum\":true'"));
     machine.wait(&format!("{status} '\"held_by\":\\[{{\"node\":\"gra-1\"'"));
     let node = process(machine, "twinsite-node");
-    assert_eq!(machine.must(&format!("stat --format=%U /proc/{node}")), "twinsite");
+    assert_eq!(
+        machine.must(&format!("stat --format=%U /proc/{node}")),
+        "twinsite"
+    );
 }
 
 fn process(machine: &DebianContainer, service: &str) -> String {
-    machine.must(&format!("systemctl show --property=MainPID --value {service}"))
+    machine.must(&format!(
+        "systemctl show --property=MainPID --value {service}"
+    ))
 }
 
 fn survives_a_guardian_crash(machine: &DebianContainer) {
-    let (node, guardian) = (process(machine, "twinsite-node"), process(machine, "twinsite-guardian"));
+    let (node, guardian) = (
+        process(machine, "twinsite-node"),
+        process(machine, "twinsite-guardian"),
+    );
     machine.must(&format!("kill -KILL {guardian}"));
     machine.wait(&format!(
         "systemctl is-active twinsite-guardian && \
@@ -286,21 +378,29 @@ fn survives_a_guardian_crash(machine: &DebianContainer) {
 fn killed_by_its_guardian_when_it_hangs(machine: &DebianContainer) {
     let node = process(machine, "twinsite-node");
     machine.must(&format!("kill -STOP {node}"));
-    machine.wait(&format!("test ! -e /proc/{node} && systemctl is-active twinsite-node"));
+    machine.wait(&format!(
+        "test ! -e /proc/{node} && systemctl is-active twinsite-node"
+    ));
     holds_the_address(machine);
 }
 
 fn survives_an_upgrade(machine: &DebianContainer, package: &str) {
     let processes = SERVICES.map(|service| process(machine, service));
     let output = machine.must(&format!("dpkg --install {package}"));
-    assert!(output.contains("keeps running the former version"), "{output}");
+    assert!(
+        output.contains("keeps running the former version"),
+        "{output}"
+    );
     assert_eq!(SERVICES.map(|service| process(machine, service)), processes);
     keeps_a_connection_through_a_reload(machine);
 }
 
 /// The client has its own namespace, because the connection of a local client is not kept.
 fn keeps_a_connection_through_a_reload(machine: &DebianContainer) {
-    let (clients, node) = (format!("tw-p{}", std::process::id()), process(machine, "twinsite-node"));
+    let (clients, node) = (
+        format!("tw-p{}", std::process::id()),
+        process(machine, "twinsite-node"),
+    );
     let link = format!(
         "ip netns add {clients}; ip link add eth9 up type veth peer name eth0 netns {clients}; ip route add 192.0.2.9 dev eth9
          ip -n {clients} address add 192.0.2.9 dev eth0; ip -n {clients} link set eth0 up; ip -n {clients} route add default dev eth0"
@@ -315,7 +415,9 @@ fn keeps_a_connection_through_a_reload(machine: &DebianContainer) {
     participant.assert_connected();
     // systemd notices the end of a main process that it did not start.
     machine.must(&format!("kill -KILL {successor}"));
-    machine.wait(&format!("test ! -e /proc/{node} && systemctl is-active twinsite-node"));
+    machine.wait(&format!(
+        "test ! -e /proc/{node} && systemctl is-active twinsite-node"
+    ));
     holds_the_address(machine);
     machine.network(&["ip", "netns", "delete", &clients]);
 }
@@ -323,14 +425,30 @@ fn keeps_a_connection_through_a_reload(machine: &DebianContainer) {
 fn removed_and_purged(machine: &DebianContainer, before: &str) {
     machine.must("systemctl stop meet; dpkg --remove twinsite");
     for service in SERVICES {
-        assert_ne!(machine.run(&format!("systemctl is-active {service}")).out.trim(), "active");
+        assert_ne!(
+            machine
+                .run(&format!("systemctl is-active {service}"))
+                .out
+                .trim(),
+            "active"
+        );
     }
-    assert_eq!(machine.must("nft list tables"), "", "rules that keep the address off this host");
+    assert_eq!(
+        machine.must("nft list tables"),
+        "",
+        "rules that keep the address off this host"
+    );
     machine.must("test -e /etc/twinsite/node.toml && test -e /var/lib/twinsite/lives");
     machine.must("dpkg --purge twinsite");
     let after = machine.must(FILES);
     // System users remain, because their files may be anywhere. So does dpkg's log.
-    let kept = ["/etc/group-", "/etc/gshadow-", "/etc/passwd-", "/etc/shadow-", "/var/log/dpkg.log"];
+    let kept = [
+        "/etc/group-",
+        "/etc/gshadow-",
+        "/etc/passwd-",
+        "/etc/shadow-",
+        "/var/log/dpkg.log",
+    ];
     let known: HashSet<_> = before.lines().chain(kept).collect();
     let left: Vec<_> = after.lines().filter(|file| !known.contains(file)).collect();
     assert!(left.is_empty(), "{left:?}");

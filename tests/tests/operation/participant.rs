@@ -17,12 +17,20 @@ pub(super) struct Participant {
 
 impl Participant {
     pub(super) fn join(namespace: &str, address: &'static str) -> Self {
-        let mut stream = in_namespace(namespace, move || TcpStream::connect((address, 80)).unwrap());
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        stream.write_all(UPGRADE).and_then(|()| ping(&mut stream)).unwrap();
+        let mut stream = in_namespace(namespace, move || {
+            TcpStream::connect((address, 80)).unwrap()
+        });
+        stream
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
+        stream
+            .write_all(UPGRADE)
+            .and_then(|()| ping(&mut stream))
+            .unwrap();
         let (stop, stopped) = mpsc::channel();
         let pings = std::thread::spawn(move || {
-            while stopped.recv_timeout(Duration::from_millis(200)) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(Duration::from_millis(200)) == Err(RecvTimeoutError::Timeout)
+            {
                 ping(&mut stream)?;
             }
             ping(&mut stream)

@@ -32,7 +32,10 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 
 fn ansible(arguments: &[&str]) -> Command {
     let mut command = Command::new("ansible-playbook");
-    command.args(["--inventory", "inventory.yml"]).args(arguments).current_dir(PLAYBOOKS);
+    command
+        .args(["--inventory", "inventory.yml"])
+        .args(arguments)
+        .current_dir(PLAYBOOKS);
     command.env("ANSIBLE_NOCOLOR", "1").env("LC_ALL", "C.UTF-8");
     command
 }
@@ -54,7 +57,10 @@ impl Network {
     fn new(root: &Path, shared: &Path) -> Self {
         let switch = format!("twplay{}", std::process::id());
         ip(&["netns", "add", &switch]);
-        let mut this = Self { machines: Vec::new(), switch };
+        let mut this = Self {
+            machines: Vec::new(),
+            switch,
+        };
         this.on_switch(&["link", "add", "switch", "type", "bridge"]);
         this.on_switch(&["link", "set", "switch", "up"]);
         this.on_switch(&["address", "add", "10.9.9.9/8", "dev", "switch"]);
@@ -62,13 +68,29 @@ impl Network {
         for (name, addresses) in HOSTS {
             let machine = DebianContainer::boot(name, root, shared);
             let init = machine.init().to_string();
-            this.on_switch(&["link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", &init]);
+            this.on_switch(&[
+                "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", &init,
+            ]);
             this.on_switch(&["link", "set", name, "master", "switch", "up"]);
             machine.network(&["ip", "link", "set", "eth0", "up"]);
             for address in addresses {
-                machine.network(&["ip", "address", "add", &format!("{address}/8"), "dev", "eth0"]);
+                machine.network(&[
+                    "ip",
+                    "address",
+                    "add",
+                    &format!("{address}/8"),
+                    "dev",
+                    "eth0",
+                ]);
             }
-            machine.network(&["ip", "route", "add", &format!("{FLOATING}/32"), "dev", "eth0"]);
+            machine.network(&[
+                "ip",
+                "route",
+                "add",
+                &format!("{FLOATING}/32"),
+                "dev",
+                "eth0",
+            ]);
             fs::write(shared.join(addresses[0]), init).unwrap();
             this.machines.push((name, machine));
         }
@@ -80,7 +102,12 @@ impl Network {
     }
 
     fn machine(&self, name: &str) -> &DebianContainer {
-        &self.machines.iter().find(|(known, _)| *known == name).unwrap().1
+        &self
+            .machines
+            .iter()
+            .find(|(known, _)| *known == name)
+            .unwrap()
+            .1
     }
 }
 
@@ -105,12 +132,18 @@ fn write_files(shared: &Path) {
     fs::rename(package, shared.join("twinsite.deb")).unwrap();
 
     let (before, _redis) = CLUSTER.split_once("[sessions]").unwrap();
-    fs::write(shared.join("cluster.toml"), format!("{before}[sessions]\nstore = \"embedded\"\n")).unwrap();
+    fs::write(
+        shared.join("cluster.toml"),
+        format!("{before}[sessions]\nstore = \"embedded\"\n"),
+    )
+    .unwrap();
     let authority = CertificateAuthority::new(&ClusterName::new("meet").unwrap()).unwrap();
     for (id, (name, addresses)) in (1..).zip(HOSTS) {
         let folder = shared.join("credentials").join(name);
         fs::create_dir_all(&folder).unwrap();
-        let node = authority.node(NodeId(id), &[addresses[0].parse().unwrap()]).unwrap();
+        let node = authority
+            .node(NodeId(id), &[addresses[0].parse().unwrap()])
+            .unwrap();
         fs::write(folder.join("node.pem"), node.certificate).unwrap();
         fs::write(folder.join("node.key"), node.key).unwrap();
     }
@@ -157,7 +190,9 @@ fn ask() -> io::Result<String> {
     let address: SocketAddr = format!("{FLOATING}:80").parse().map_err(io::Error::other)?;
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
-    stream.write_all(b"GET /.well-known/twinsite HTTP/1.1\r\nHost: meet\r\nConnection: close\r\n\r\n")?;
+    stream.write_all(
+        b"GET /.well-known/twinsite HTTP/1.1\r\nHost: meet\r\nConnection: close\r\n\r\n",
+    )?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer.lines().next().unwrap_or_default().to_owned())
@@ -211,8 +246,22 @@ fn five_bare_machines_become_a_cluster_and_are_upgraded_while_it_serves() {
     participant.assert_connected();
     done.store(true, Ordering::Relaxed);
     let answers = client.join().unwrap();
-    assert!(before.iter().zip(processes()).all(|(before, after)| *before != after), "{before:?}");
-    let failed: Vec<_> = answers.iter().filter(|answer| !answer.starts_with("HTTP/1.1 200")).collect();
-    assert!(answers.len() > 20 && failed.is_empty(), "{} of {}: {failed:?}", failed.len(), answers.len());
+    assert!(
+        before
+            .iter()
+            .zip(processes())
+            .all(|(before, after)| *before != after),
+        "{before:?}"
+    );
+    let failed: Vec<_> = answers
+        .iter()
+        .filter(|answer| !answer.starts_with("HTTP/1.1 200"))
+        .collect();
+    assert!(
+        answers.len() > 20 && failed.is_empty(),
+        "{} of {}: {failed:?}",
+        failed.len(),
+        answers.len()
+    );
     witness.wait(&format!("{status} '\"tolerated_failures\":2'"));
 }

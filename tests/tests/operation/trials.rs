@@ -9,7 +9,10 @@ const SOON: Duration = Duration::from_mins(1);
 
 /// Writes a changed specification, and returns its path.
 fn changed(lab: &TestCluster, change: impl FnOnce(&mut ClusterSpec)) -> String {
-    let (mut spec, path) = (lab.cluster.layout().spec(), lab.cluster.directory().join("changed.toml"));
+    let (mut spec, path) = (
+        lab.cluster.layout().spec(),
+        lab.cluster.directory().join("changed.toml"),
+    );
     change(&mut spec);
     std::fs::write(&path, toml::to_string(&spec).unwrap()).unwrap();
     path.display().to_string()
@@ -28,18 +31,31 @@ async fn a_bad_change_is_undone_and_a_good_one_outlasts_a_dead_node() {
     });
     let output = lab.ask(&["apply", &bad, "--trial", "1m"]);
     assert_eq!(output.code, 1, "{output:?}");
-    assert!(output.err.contains("fails its probe") && output.err.contains("was undone"), "{output:?}");
+    assert!(
+        output.err.contains("fails its probe") && output.err.contains("was undone"),
+        "{output:?}"
+    );
     assert_eq!(lab.ask(&["spec", "show"]).out, before);
     let status = lab.wait("the end of the outage", SOON, |status| {
-        let last = status["outages"].as_array().and_then(|outages| outages.last());
+        let last = status["outages"]
+            .as_array()
+            .and_then(|outages| outages.last());
         is_good(status) && last.is_some_and(|outage| outage["ended_ms"].is_u64())
     });
-    assert!(status["floating_ips"][0]["availability"]["down_ms"].as_u64() > Some(3_000), "{status:#}");
+    assert!(
+        status["floating_ips"][0]["availability"]["down_ms"].as_u64() > Some(3_000),
+        "{status:#}"
+    );
 
-    let good = changed(&lab, |spec| spec.health.interval.0 += Duration::from_millis(100));
-    lab.ask(&["apply", &good, "--yes", "--trial", "8s", "--no-wait"]).assert_success();
+    let good = changed(&lab, |spec| {
+        spec.health.interval.0 += Duration::from_millis(100)
+    });
+    lab.ask(&["apply", &good, "--yes", "--trial", "8s", "--no-wait"])
+        .assert_success();
     let victim = NodeName::new(owner(&status).unwrap()).unwrap();
     lab.cluster.kill(&TestCluster::node(&victim)).await.unwrap();
-    let status = lab.wait("the end of the trial", SOON, |status| status["trial"]["outcome"] != "running");
+    let status = lab.wait("the end of the trial", SOON, |status| {
+        status["trial"]["outcome"] != "running"
+    });
     assert_eq!(status["trial"]["outcome"], "kept", "{status:#}");
 }

@@ -19,7 +19,8 @@ const CHECK: &str = "MaintenanceService/CheckSpec";
 fn error_for(api: &JsonClient<'_>, body: &str, options: &[&str]) -> Value {
     fs::write(api.lab.cluster.directory().join("body.json"), body).unwrap();
     let mut curl = api.curl(CHECK);
-    curl.args(["--json", "@body.json", "--max-time", "20"]).args(options);
+    curl.args(["--json", "@body.json", "--max-time", "20"])
+        .args(options);
     run_command(curl).json()["error"].take()
 }
 
@@ -27,9 +28,26 @@ fn error_for(api: &JsonClient<'_>, body: &str, options: &[&str]) -> Value {
 /// while it waits for input.
 fn unfinished_request(api: &JsonClient<'_>, version: &str) -> Child {
     let mut curl = api.curl(CHECK);
-    curl.args([version, "-X", "POST", "-H", "Content-Type: application/json", "-T", "."]);
-    let mut child = curl.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    child.stdin.as_mut().unwrap().write_all(&vec![b' '; 15 << 20]).unwrap();
+    curl.args([
+        version,
+        "-X",
+        "POST",
+        "-H",
+        "Content-Type: application/json",
+        "-T",
+        ".",
+    ]);
+    let mut child = curl
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    child
+        .stdin
+        .as_mut()
+        .unwrap()
+        .write_all(&vec![b' '; 15 << 20])
+        .unwrap();
     child
 }
 
@@ -37,13 +55,23 @@ fn unfinished_request(api: &JsonClient<'_>, version: &str) -> Child {
 async fn a_viewer_cannot_fill_the_memory_of_a_node() {
     let lab = cluster().await;
     let admin = JsonClient::at(&lab, &lab.cluster.layout().nodes[0]);
-    let viewer = JsonClient { identity: "viewer", ..admin };
-    let routes = format!(r#"{{"version":1,"route":[{}0]}}"#, r#"{"a":0},"#.repeat(100_000));
+    let viewer = JsonClient {
+        identity: "viewer",
+        ..admin
+    };
+    let routes = format!(
+        r#"{{"version":1,"route":[{}0]}}"#,
+        r#"{"a":0},"#.repeat(100_000)
+    );
     let error = error_for(&viewer, &json!({ "spec_json": routes }).to_string(), &[]);
-    assert_eq!(error["message"], "spec_json: it has 100001 objects; send at most 100000");
+    assert_eq!(
+        error["message"],
+        "spec_json: it has 100001 objects; send at most 100000"
+    );
 
     let open = ["--http1.1", "--http2"].map(|version| unfinished_request(&viewer, version));
-    let large = " ".repeat(8 << 20) + &json!({ "spec_json": admin.state()["spec_json"] }).to_string();
+    let large =
+        " ".repeat(8 << 20) + &json!({ "spec_json": admin.state()["spec_json"] }).to_string();
     for version in ["--http1.1", "--http2"] {
         assert_eq!(error_for(&viewer, &large, &[version])["reason"], "BUSY");
     }
@@ -61,7 +89,9 @@ async fn assert_denied<T>(name: &str, mut stream: Streaming<T>) {
         while stream.message().await?.is_some() {}
         Ok::<_, tonic::Status>(())
     };
-    let end = tokio::time::timeout(SOON, end).await.map(|end| end.map_err(|status| status.code()));
+    let end = tokio::time::timeout(SOON, end)
+        .await
+        .map(|end| end.map_err(|status| status.code()));
     assert_eq!(end, Ok(Err(Code::PermissionDenied)), "{name}");
 }
 
@@ -71,24 +101,55 @@ async fn withdrawal_ends_the_streams_and_the_drill_of_the_holder() {
     let (_, followers) = leader_and_followers(&lab);
     let admin = JsonClient::at(&lab, &followers[0]);
     retry("the guards of the drill", SOON, || {
-        let plan =
-            admin.call("DrillService/RunDrill", json!({ "scenario_toml": WAITING_DRILL, "dry_run": true }));
+        let plan = admin.call(
+            "DrillService/RunDrill",
+            json!({ "scenario_toml": WAITING_DRILL, "dry_run": true }),
+        );
         let guards = plan["preview"]["guards"].as_array();
-        guards.filter(|all| all.iter().all(|guard| guard["holds"] == true)).map(drop).ok_or(plan.to_string())
+        guards
+            .filter(|all| all.iter().all(|guard| guard["holds"] == true))
+            .map(drop)
+            .ok_or(plan.to_string())
     });
-    let (runner, other) = (channel(&lab, &followers[0]).await, channel(&lab, &followers[1]).await);
-    let request = v1::RunDrillRequest { scenario_toml: WAITING_DRILL.to_owned(), ..Default::default() };
-    let run = DrillServiceClient::new(runner).run_drill(request).await.unwrap();
-    let follow =
-        DrillServiceClient::new(other.clone()).follow_drill(v1::FollowDrillRequest::default()).await.unwrap();
-    let watch = ClusterServiceClient::new(other.clone()).watch(v1::WatchRequest::default()).await.unwrap();
-    let idle =
-        ServerReflectionClient::new(other).server_reflection_info(tokio_stream::pending()).await.unwrap();
+    let (runner, other) = (
+        channel(&lab, &followers[0]).await,
+        channel(&lab, &followers[1]).await,
+    );
+    let request = v1::RunDrillRequest {
+        scenario_toml: WAITING_DRILL.to_owned(),
+        ..Default::default()
+    };
+    let run = DrillServiceClient::new(runner)
+        .run_drill(request)
+        .await
+        .unwrap();
+    let follow = DrillServiceClient::new(other.clone())
+        .follow_drill(v1::FollowDrillRequest::default())
+        .await
+        .unwrap();
+    let watch = ClusterServiceClient::new(other.clone())
+        .watch(v1::WatchRequest::default())
+        .await
+        .unwrap();
+    let idle = ServerReflectionClient::new(other)
+        .server_reflection_info(tokio_stream::pending())
+        .await
+        .unwrap();
 
     let mut openssl = std::process::Command::new("openssl");
-    openssl.current_dir(lab.cluster.directory()).args(["x509", "-noout", "-serial", "-in", "operator.pem"]);
-    let serial = run_command(openssl).assert_success().out.replace("serial=", "");
-    lab.ask(&["certificates", "withdraw", serial.trim()]).assert_success();
+    openssl.current_dir(lab.cluster.directory()).args([
+        "x509",
+        "-noout",
+        "-serial",
+        "-in",
+        "operator.pem",
+    ]);
+    let serial = run_command(openssl)
+        .assert_success()
+        .out
+        .replace("serial=", "");
+    lab.ask(&["certificates", "withdraw", serial.trim()])
+        .assert_success();
 
     assert_denied("Watch", watch.into_inner()).await;
     assert_denied("RunDrill", run.into_inner()).await;
@@ -99,8 +160,14 @@ async fn withdrawal_ends_the_streams_and_the_drill_of_the_holder() {
     assert_eq!(error["reason"], "PERMISSION_DENIED");
     admin.refused("PERMISSION_DENIED", CHECK, json!({ "unknown": 1 }));
     retry("the end of the drill", SOON, || {
-        let drill = JsonClient { identity: "viewer", ..admin }.ok("DrillService/GetDrill", json!({}));
-        (drill["drill"]["outcome"] == "DRILL_OUTCOME_ABORTED").then_some(()).ok_or(drill.to_string())
+        let drill = JsonClient {
+            identity: "viewer",
+            ..admin
+        }
+        .ok("DrillService/GetDrill", json!({}));
+        (drill["drill"]["outcome"] == "DRILL_OUTCOME_ABORTED")
+            .then_some(())
+            .ok_or(drill.to_string())
     });
     lab.stop().await;
 }

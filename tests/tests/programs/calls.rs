@@ -19,7 +19,10 @@ const RUN_DRILL: &str = "DrillService/RunDrill";
 async fn a_follower_serves_every_call_with_its_safeguards() {
     let lab = cluster().await;
     let (_, followers) = leader_and_followers(&lab);
-    let (api, other) = (JsonClient::at(&lab, &followers[0]), JsonClient::at(&lab, &followers[1]));
+    let (api, other) = (
+        JsonClient::at(&lab, &followers[0]),
+        JsonClient::at(&lab, &followers[1]),
+    );
     every_node_forwards_in_the_name_of_the_caller(&lab);
     only_a_node_may_name_another_caller(&api).await;
     a_request_id_belongs_to_one_call(&api, &other);
@@ -43,24 +46,40 @@ fn every_node_forwards_in_the_name_of_the_caller(lab: &TestCluster) {
         api.ok(PAUSE, json!({ "reason": node.name.as_str() }));
         let pause = &api.state()["pause"];
         assert_eq!(pause["reason"], node.name.as_str());
-        assert!(pause["by"].as_str().unwrap().starts_with("admin demo from 127."), "{pause}");
-        assert_eq!(api.ok("ClusterService/Explain", json!({}))["explanation"]["by_leader"], true);
-        assert_eq!(api.ok("MembershipService/ListMembers", json!({}))["members"][0]["heard"], true);
-        api.ok("OperationService/ListOperations", json!({}));
-        JsonClient { identity: "viewer", ..JsonClient::at(lab, node) }.refused(
-            "PERMISSION_DENIED",
-            RESUME,
-            json!({}),
+        assert!(
+            pause["by"]
+                .as_str()
+                .unwrap()
+                .starts_with("admin demo from 127."),
+            "{pause}"
         );
+        assert_eq!(
+            api.ok("ClusterService/Explain", json!({}))["explanation"]["by_leader"],
+            true
+        );
+        assert_eq!(
+            api.ok("MembershipService/ListMembers", json!({}))["members"][0]["heard"],
+            true
+        );
+        api.ok("OperationService/ListOperations", json!({}));
+        JsonClient {
+            identity: "viewer",
+            ..JsonClient::at(lab, node)
+        }
+        .refused("PERMISSION_DENIED", RESUME, json!({}));
         api.ok(RESUME, json!({}));
     }
 }
 
 async fn only_a_node_may_name_another_caller(api: &JsonClient<'_>) {
     let mut request = tonic::Request::new(v1::PauseRequest::default());
-    request.metadata_mut().insert_bin("twinsite-caller-bin", MetadataValue::from_bytes(b"any"));
-    let refused =
-        MaintenanceServiceClient::new(channel(api.lab, api.node).await).pause(request).await.unwrap_err();
+    request
+        .metadata_mut()
+        .insert_bin("twinsite-caller-bin", MetadataValue::from_bytes(b"any"));
+    let refused = MaintenanceServiceClient::new(channel(api.lab, api.node).await)
+        .pause(request)
+        .await
+        .unwrap_err();
     assert!(refused.message().contains("may not forward"), "{refused}");
 }
 
@@ -72,7 +91,10 @@ fn a_request_id_belongs_to_one_call(api: &JsonClient<'_>, other: &JsonClient<'_>
         (PAUSE, json!({ "mutation": mutation, "reason": "two" })),
         (RESUME, json!({ "mutation": mutation })),
         (SWITCHOVER, json!({ "mutation": mutation })),
-        (RUN_DRILL, json!({ "mutation": mutation, "scenario": "leader-handover" })),
+        (
+            RUN_DRILL,
+            json!({ "mutation": mutation, "scenario": "leader-handover" }),
+        ),
     ] {
         api.refused("REQUEST_ID_REUSED", method, request);
     }
@@ -90,89 +112,172 @@ fn an_object_has_its_own_revision(api: &JsonClient<'_>) {
     });
     api.ok(PAUSE, json!({}));
     api.ok(RESUME, json!({}));
-    let drained =
-        api.ok(DRAIN, json!({ "mutation": mutation, "upstream": upstream["name"], "draining": true }));
+    let drained = api.ok(
+        DRAIN,
+        json!({ "mutation": mutation, "upstream": upstream["name"], "draining": true }),
+    );
     let error = api.refused(
         "REVISION_MISMATCH",
         DRAIN,
         json!({ "mutation": mutation, "upstream": upstream["name"] }),
     );
-    assert_eq!(error["metadata"]["revision"], drained["revision"].to_string());
+    assert_eq!(
+        error["metadata"]["revision"],
+        drained["revision"].to_string()
+    );
     api.ok(DRAIN, json!({ "upstream": upstream["name"] }));
 }
 
 fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {
-    let viewer = JsonClient { identity: "viewer", ..*api };
+    let viewer = JsonClient {
+        identity: "viewer",
+        ..*api
+    };
     let (before, mut changed, mutation) = (api.state(), spec(api), json!({ "dry_run": true }));
     changed["health"]["fall"] = json!(7);
-    let applied = viewer.ok(APPLY, json!({ "mutation": mutation, "spec_json": changed.to_string() }));
+    let applied = viewer.ok(
+        APPLY,
+        json!({ "mutation": mutation, "spec_json": changed.to_string() }),
+    );
     assert_eq!(
-        (&applied["changes"][0]["key"], &applied["changes"][0]["after"]),
+        (
+            &applied["changes"][0]["key"],
+            &applied["changes"][0]["after"]
+        ),
         (&json!("health.fall"), &json!("7"))
     );
-    assert!(viewer.ok(SWITCHOVER, json!({ "mutation": mutation }))["plan"]["target_name"].is_string());
+    assert!(
+        viewer.ok(SWITCHOVER, json!({ "mutation": mutation }))["plan"]["target_name"].is_string()
+    );
     viewer.ok(PAUSE, json!({ "mutation": mutation }));
     viewer.ok(
         DRAIN,
         json!({ "mutation": mutation, "upstream": before["upstreams"][0]["name"], "draining": true }),
     );
     let leader = api.ok("ClusterService/GetState", json!({}))["health"]["leader"].take();
-    viewer.ok("MembershipService/RetireNode", json!({ "mutation": mutation, "node": leader }));
-    viewer.ok("MembershipService/TransferLeadership", json!({ "dry_run": true, "node": api.node.id.0 }));
-    viewer.refused("UNKNOWN_UPSTREAM", DRAIN, json!({ "mutation": mutation, "upstream": "nope" }));
-    viewer.refused("NOT_MOVING", "OperationService/Abort", json!({ "mutation": mutation }));
+    viewer.ok(
+        "MembershipService/RetireNode",
+        json!({ "mutation": mutation, "node": leader }),
+    );
+    viewer.ok(
+        "MembershipService/TransferLeadership",
+        json!({ "dry_run": true, "node": api.node.id.0 }),
+    );
+    viewer.refused(
+        "UNKNOWN_UPSTREAM",
+        DRAIN,
+        json!({ "mutation": mutation, "upstream": "nope" }),
+    );
+    viewer.refused(
+        "NOT_MOVING",
+        "OperationService/Abort",
+        json!({ "mutation": mutation }),
+    );
     let after = api.ok("ClusterService/GetState", json!({}));
-    assert_eq!((&after["revision"], &after["health"]["leader"]), (&before["revision"], &leader));
+    assert_eq!(
+        (&after["revision"], &after["health"]["leader"]),
+        (&before["revision"], &leader)
+    );
 }
 
 fn wrong_requests_get_their_reasons(api: &JsonClient<'_>) {
     let error = api.refused("INVALID_ARGUMENT", PAUSE, json!({ "duration_ms": 0 }));
     assert_eq!(error["metadata"]["field"], "duration_ms");
-    let (room, name) = ("AAAAAAAAAAAAAAAAAAAAAA==", api.state()["upstreams"][0]["name"].take());
-    api.refused("UNKNOWN_ROOM", "SessionService/MoveRoom", json!({ "room": room, "from": name, "to": name }));
+    let (room, name) = (
+        "AAAAAAAAAAAAAAAAAAAAAA==",
+        api.state()["upstreams"][0]["name"].take(),
+    );
+    api.refused(
+        "UNKNOWN_ROOM",
+        "SessionService/MoveRoom",
+        json!({ "room": room, "from": name, "to": name }),
+    );
     api.refused(
         "UNKNOWN_UPSTREAM",
         "SessionService/MoveRoom",
         json!({ "room": room, "from": name, "to": "nope" }),
     );
-    assert_eq!(api.ok("SessionService/ListPins", json!({}))["pins"], json!([]));
+    assert_eq!(
+        api.ok("SessionService/ListPins", json!({}))["pins"],
+        json!([])
+    );
     api.refused("UNKNOWN_SCENARIO", RUN_DRILL, json!({ "scenario": "nope" }));
     let output = api.lab.ask(&["upstream", "drain", "nope", "--json"]);
     let error = &output.json()["error"];
-    assert_eq!((&error["reason"], &error["exit_code"]), (&json!("UNKNOWN_UPSTREAM"), &json!(output.code)));
+    assert_eq!(
+        (&error["reason"], &error["exit_code"]),
+        (&json!("UNKNOWN_UPSTREAM"), &json!(output.code))
+    );
 }
 
 fn a_move_can_be_awaited(api: &JsonClient<'_>, other: &JsonClient<'_>) {
     let begun = api.ok(SWITCHOVER, json!({}));
-    let ended =
-        other.ok("OperationService/WaitOperation", json!({ "operation": begun["operation"] }))["operation"]
-            .take();
+    let ended = other.ok(
+        "OperationService/WaitOperation",
+        json!({ "operation": begun["operation"] }),
+    )["operation"]
+        .take();
     let last = ended["steps"].as_array().unwrap().last().unwrap();
-    assert_eq!((&last["step"], &last["finished_ms"]), (&json!("STEP_VERIFY"), &ended["ended_ms"]), "{ended}");
+    assert_eq!(
+        (&last["step"], &last["finished_ms"]),
+        (&json!("STEP_VERIFY"), &ended["ended_ms"]),
+        "{ended}"
+    );
     assert_eq!(last["result"], "STEP_RESULT_DONE");
-    assert!(api.ok("OperationService/GetLedger", json!({})).to_string().contains("STEP_VERIFY"));
+    assert!(
+        api.ok("OperationService/GetLedger", json!({}))
+            .to_string()
+            .contains("STEP_VERIFY")
+    );
     let first = api.ok("OperationService/ListOperations", json!({ "page_size": 1 }));
-    let second = api.ok("OperationService/ListOperations", json!({ "page_size": 1, "after": first["next"] }));
-    assert_eq!((&second["operations"], &second["next"]), (&json!([ended]), &json!(0)));
+    let second = api.ok(
+        "OperationService/ListOperations",
+        json!({ "page_size": 1, "after": first["next"] }),
+    );
+    assert_eq!(
+        (&second["operations"], &second["next"]),
+        (&json!([ended]), &json!(0))
+    );
 }
 
 fn a_drill_is_followed_at_any_node_and_runs_once(api: &JsonClient<'_>, other: &JsonClient<'_>) {
-    assert!(api.ok("DrillService/ListScenarios", json!({})).to_string().contains("leader-handover"));
-    let request = json!({ "mutation": { "request_id": "drill-1" }, "scenario_toml": WAITING_DRILL });
+    assert!(
+        api.ok("DrillService/ListScenarios", json!({}))
+            .to_string()
+            .contains("leader-handover")
+    );
+    let request =
+        json!({ "mutation": { "request_id": "drill-1" }, "scenario_toml": WAITING_DRILL });
     // The caller disconnects, and the drill goes on.
     let drill = retry("the drill starts", SOON, || {
-        let lines = api.stream(RUN_DRILL, request.clone(), |line| line["accepted"].is_object());
-        lines.get(1).map(|line| line["accepted"]["drill"].clone()).ok_or(format!("{lines:?}"))
+        let lines = api.stream(RUN_DRILL, request.clone(), |line| {
+            line["accepted"].is_object()
+        });
+        lines
+            .get(1)
+            .map(|line| line["accepted"]["drill"].clone())
+            .ok_or(format!("{lines:?}"))
     });
     assert!(other.refused("DRILL_RUNNING", RUN_DRILL, request.clone())["retry_after_ms"].is_null());
     let abort = std::sync::Once::new();
-    let lines = other.stream("DrillService/FollowDrill", json!({ "drill": drill }), |_| {
-        abort.call_once(|| drop(api.lab.ask(&["drill", "abort", "--live"]).assert_success()));
-        false
-    });
+    let lines = other.stream(
+        "DrillService/FollowDrill",
+        json!({ "drill": drill }),
+        |_| {
+            abort.call_once(|| drop(api.lab.ask(&["drill", "abort", "--live"]).assert_success()));
+            false
+        },
+    );
     assert!(lines[0]["progress"]["phase"].is_string(), "{lines:?}");
-    assert_eq!(lines.last().unwrap()["finished"]["drill"]["id"], drill, "{lines:?}");
-    assert_eq!(other.refused("DRILL_FINISHED", RUN_DRILL, request)["metadata"]["drill"], drill.to_string());
+    assert_eq!(
+        lines.last().unwrap()["finished"]["drill"]["id"],
+        drill,
+        "{lines:?}"
+    );
+    assert_eq!(
+        other.refused("DRILL_FINISHED", RUN_DRILL, request)["metadata"]["drill"],
+        drill.to_string()
+    );
 }
 
 fn a_body_may_have_several_lines(api: &JsonClient<'_>) {
@@ -181,7 +286,8 @@ fn a_body_may_have_several_lines(api: &JsonClient<'_>) {
     changed["route"].as_array_mut().unwrap().insert(0, route);
     api.ok(APPLY, json!({ "spec_json": changed.to_string() }));
     retry("robots.txt", SOON, || {
-        let response = http_get(api.lab.cluster.layout().floating, "/robots.txt").unwrap_or_default();
+        let response =
+            http_get(api.lab.cluster.layout().floating, "/robots.txt").unwrap_or_default();
         response.ends_with(body).then_some(()).ok_or(response)
     });
 }

@@ -19,26 +19,49 @@ struct ClientFolder {
 
 impl ClientFolder {
     fn new(lab: &TestCluster, packages: PathBuf) -> Self {
-        let (folder, layout) = (tempfile::tempdir_in(&packages).unwrap(), lab.cluster.layout());
-        for (from, to) in
-            [("ca.pem", "ca.pem"), ("operator.pem", "client.pem"), ("operator.key", "client.key")]
-        {
+        let (folder, layout) = (
+            tempfile::tempdir_in(&packages).unwrap(),
+            lab.cluster.layout(),
+        );
+        for (from, to) in [
+            ("ca.pem", "ca.pem"),
+            ("operator.pem", "client.pem"),
+            ("operator.key", "client.key"),
+        ] {
             fs::copy(lab.cluster.directory().join(from), folder.path().join(to)).unwrap();
         }
-        let nodes: Vec<_> = layout.nodes.iter().map(|node| layout.api(node).to_string()).collect();
+        let nodes: Vec<_> = layout
+            .nodes
+            .iter()
+            .map(|node| layout.api(node).to_string())
+            .collect();
         let variables = [
             ("NODES", nodes.join(",")),
             ("SERVER_NAME", lab.domain()),
-            ("PROTO", concat!(env!("CARGO_MANIFEST_DIR"), "/../proto").to_owned()),
+            (
+                "PROTO",
+                concat!(env!("CARGO_MANIFEST_DIR"), "/../proto").to_owned(),
+            ),
             ("PYTHONPATH", packages.join("python").display().to_string()),
         ];
-        Self { packages, folder, variables }
+        Self {
+            packages,
+            folder,
+            variables,
+        }
     }
 
     fn command(&self, interpreter: &[&str], script: &Path) -> Command {
         let mut command = Command::new(interpreter[0]);
-        command.args(&interpreter[1..]).arg(script).current_dir(&self.folder).envs(self.variables.clone());
-        command.env("no_proxy", "*").env_remove("https_proxy").env_remove("HTTPS_PROXY");
+        command
+            .args(&interpreter[1..])
+            .arg(script)
+            .current_dir(&self.folder)
+            .envs(self.variables.clone());
+        command
+            .env("no_proxy", "*")
+            .env_remove("https_proxy")
+            .env_remove("HTTPS_PROXY");
         command
     }
 
@@ -53,9 +76,16 @@ struct Session(Child, PathBuf);
 impl Session {
     fn lines_with(&self, key: &str) -> Vec<(u64, String)> {
         let text = fs::read_to_string(&self.1).unwrap();
-        let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let lines = text
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
         lines
-            .filter_map(|line| Some((line["revision"].as_u64().unwrap_or(0), line.get(key)?.to_string())))
+            .filter_map(|line| {
+                Some((
+                    line["revision"].as_u64().unwrap_or(0),
+                    line.get(key)?.to_string(),
+                ))
+            })
             .collect()
     }
 }
@@ -70,7 +100,9 @@ impl Drop for Session {
 fn wait_for_lines(sessions: &[Session], key: &str, counts: &[usize]) {
     for (session, count) in sessions.iter().zip(counts) {
         let has_lines = || {
-            (session.lines_with(key).len() >= *count).then_some(()).ok_or(format!("{}", session.1.display()))
+            (session.lines_with(key).len() >= *count)
+                .then_some(())
+                .ok_or(format!("{}", session.1.display()))
         };
         retry(key, 2 * SOON, has_lines);
     }
@@ -78,7 +110,10 @@ fn wait_for_lines(sessions: &[Session], key: &str, counts: &[usize]) {
 
 /// Waits until each session has made three more changes.
 fn wait_for_progress(sessions: &[Session]) {
-    let counts: Vec<_> = sessions.iter().map(|session| session.lines_with("made").len() + 3).collect();
+    let counts: Vec<_> = sessions
+        .iter()
+        .map(|session| session.lines_with("made").len() + 3)
+        .collect();
     wait_for_lines(sessions, "made", &counts);
 }
 
@@ -87,26 +122,44 @@ mod sample {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn clients_lose_nothing_while_two_leaders_die() {
-        let Some(packages) = installed_scripts("api-clients") else { return };
+        let Some(packages) = installed_scripts("api-clients") else {
+            return;
+        };
         let mut lab = cluster().await;
         let home = ClientFolder::new(&lab, packages);
         let reflected =
-            run_command(home.command(&["python3"], &home.packages.join("reflection.py"))).assert_success();
-        assert!(reflected.out.contains("twinsite.v1.ClusterService"), "{reflected:?}");
-
-        let sessions = [("python3", "session.py"), ("node", "session.mjs"), ("bash", "session.sh")].map(
-            |(interpreter, script)| {
-                let output = home.file(&format!("{script}.out"));
-                let mut command = home.command(&[interpreter], &home.packages.join(script));
-                Session(command.stdout(File::create(&output).unwrap()).spawn().unwrap(), output)
-            },
+            run_command(home.command(&["python3"], &home.packages.join("reflection.py")))
+                .assert_success();
+        assert!(
+            reflected.out.contains("twinsite.v1.ClusterService"),
+            "{reflected:?}"
         );
+
+        let sessions = [
+            ("python3", "session.py"),
+            ("node", "session.mjs"),
+            ("bash", "session.sh"),
+        ]
+        .map(|(interpreter, script)| {
+            let output = home.file(&format!("{script}.out"));
+            let mut command = home.command(&[interpreter], &home.packages.join(script));
+            Session(
+                command
+                    .stdout(File::create(&output).unwrap())
+                    .spawn()
+                    .unwrap(),
+                output,
+            )
+        });
         wait_for_lines(&sessions, "ready", &[1; 3]);
         File::create(home.file("go")).unwrap();
         for _ in 0..2 {
             wait_for_progress(&sessions);
             let (leader, _) = leader_and_followers(&lab);
-            lab.cluster.kill(&TestCluster::node(&leader.name)).await.unwrap();
+            lab.cluster
+                .kill(&TestCluster::node(&leader.name))
+                .await
+                .unwrap();
         }
         wait_for_progress(&sessions);
         File::create(home.file("stop")).unwrap();
@@ -115,7 +168,10 @@ mod sample {
         wait_for_lines(&sessions, "finished", &[1; 3]);
 
         // Each change has its own reason, so one that is made twice would be seen twice.
-        let mut made: Vec<_> = sessions.iter().flat_map(|session| session.lines_with("made")).collect();
+        let mut made: Vec<_> = sessions
+            .iter()
+            .flat_map(|session| session.lines_with("made"))
+            .collect();
         made.sort();
         for session in &sessions {
             assert_eq!(session.lines_with("seen"), made, "{}", session.1.display());
@@ -126,11 +182,16 @@ mod sample {
 
     #[test]
     fn the_public_api_only_grows() {
-        let Some(packages) = installed_scripts("api-clients") else { return };
+        let Some(packages) = installed_scripts("api-clients") else {
+            return;
+        };
         let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
         let breaking = |input: &Path| {
             let mut buf = Command::new(packages.join("node_modules/.bin/buf"));
-            buf.arg("breaking").arg(input).arg("--against").arg(proto.join("released.binpb"));
+            buf.arg("breaking")
+                .arg(input)
+                .arg("--against")
+                .arg(proto.join("released.binpb"));
             buf.env("BUF_CACHE_DIR", packages.join("buf-cache"));
             run_command(buf)
         };
@@ -148,10 +209,18 @@ mod sample {
                 .success()
         );
         let file = copy.path().join("twinsite/v1/cluster.proto");
-        fs::write(&file, fs::read_to_string(&file).unwrap().replace("rpc Explain(", "rpc Describe("))
-            .unwrap();
+        fs::write(
+            &file,
+            fs::read_to_string(&file)
+                .unwrap()
+                .replace("rpc Explain(", "rpc Describe("),
+        )
+        .unwrap();
         let output = breaking(copy.path());
-        assert!(output.code == 100 && output.out.contains("Explain"), "{output:?}");
+        assert!(
+            output.code == 100 && output.out.contains("Explain"),
+            "{output:?}"
+        );
     }
 }
 
@@ -160,7 +229,9 @@ mod manual {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_examples_of_the_manual_run() {
-        let Some(packages) = installed_scripts("api-clients") else { return };
+        let Some(packages) = installed_scripts("api-clients") else {
+            return;
+        };
         let lab = cluster().await;
         let home = ClientFolder::new(&lab, packages);
 
@@ -174,8 +245,13 @@ mod manual {
             if language == "go" && require("go").is_none() {
                 continue;
             }
-            let example =
-                MANUAL.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
+            let example = MANUAL
+                .split(&format!("```{language}\n"))
+                .nth(1)
+                .unwrap()
+                .split("```")
+                .next()
+                .unwrap();
             fs::write(home.file(file), example).unwrap();
             let mut command = home.command(interpreter, &home.file(file));
             command.env("GOCACHE", home.packages.join("go-cache"));

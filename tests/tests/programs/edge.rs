@@ -22,26 +22,54 @@ impl Drop for Daemon {
 
 #[test]
 fn an_edge_node_forwards_only_within_its_own_role() {
-    let (block, home) = (LoopbackBlock::claim().unwrap(), tempfile::tempdir().unwrap());
-    let mut spec =
-        Layout::paired(block.number(), Profile::Wan, &ClusterShape::default(), StoreChoice::Embedded).spec();
+    let (block, home) = (
+        LoopbackBlock::claim().unwrap(),
+        tempfile::tempdir().unwrap(),
+    );
+    let mut spec = Layout::paired(
+        block.number(),
+        Profile::Wan,
+        &ClusterShape::default(),
+        StoreChoice::Embedded,
+    )
+    .spec();
     spec.nodes[1].kind = NodeKind::Edge;
     let (file, folder) = (home.path().join("any-name.toml"), home.path().join("meet"));
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
     let [file_name, folder_name] = [&file, &folder].map(|path| path.to_str().unwrap());
     run(&["init", "--spec", file_name, "--out", folder_name]).assert_success();
-    run(&["certificates", "issue", "eva", "--role", "admin", "--folder", folder_name]).assert_success();
+    run(&[
+        "certificates",
+        "issue",
+        "eva",
+        "--role",
+        "admin",
+        "--folder",
+        folder_name,
+    ])
+    .assert_success();
     let mut daemons = Vec::new();
     for node in &spec.nodes {
         let config = folder.join(format!("hosts/{}/node.toml", node.name));
-        fs::write(&config, fs::read_to_string(&config).unwrap().replace("/var/lib/twinsite", "data"))
-            .unwrap();
-        for daemon in
-            ["guardian", "node"].into_iter().filter(|daemon| *daemon == "node" || node.kind.may_own())
+        fs::write(
+            &config,
+            fs::read_to_string(&config)
+                .unwrap()
+                .replace("/var/lib/twinsite", "data"),
+        )
+        .unwrap();
+        for daemon in ["guardian", "node"]
+            .into_iter()
+            .filter(|daemon| *daemon == "node" || node.kind.may_own())
         {
             let mut command = Command::new(program());
             daemons.push(Daemon(
-                command.args([daemon, "--config"]).arg(&config).stderr(Stdio::null()).spawn().unwrap(),
+                command
+                    .args([daemon, "--config"])
+                    .arg(&config)
+                    .stderr(Stdio::null())
+                    .spawn()
+                    .unwrap(),
             ));
         }
     }
@@ -65,8 +93,10 @@ fn an_edge_node_forwards_only_within_its_own_role() {
         } else {
             serde_json::json!({})
         };
-        curl.arg(body.to_string())
-            .arg(format!("https://{}/twinsite.v1.MaintenanceService/{method}", spec.nodes[node].api));
+        curl.arg(body.to_string()).arg(format!(
+            "https://{}/twinsite.v1.MaintenanceService/{method}",
+            spec.nodes[node].api
+        ));
         serde_json::from_str(&run_command(curl).out).unwrap_or_default()
     };
     let succeeds = |node, method| {
@@ -78,5 +108,8 @@ fn an_edge_node_forwards_only_within_its_own_role() {
     succeeds(1, "Pause");
     succeeds(4, "ApplySpec");
     let error = call(1, "ApplySpec")["error"].take();
-    assert!(error["reason"] == "NOT_LEADER" && error["metadata"]["leader_api"].is_string(), "{error}");
+    assert!(
+        error["reason"] == "NOT_LEADER" && error["metadata"]["leader_api"].is_string(),
+        "{error}"
+    );
 }

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use twinsite_drill::process_name::ProcessName;
 use twinsite_lab::wan;
-use twinsite_tests::{REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count, is_strict, time_limit};
+use twinsite_tests::{
+    REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count, is_strict, time_limit,
+};
 
 /// Number of concurrent users. Each request is two or three Redis commands.
 const VISITORS: usize = 20;
@@ -32,9 +34,19 @@ impl LoginServer {
             .spawn()
             .unwrap();
         let mut line = String::new();
-        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let port: u16 = line.trim().strip_prefix("listening ").unwrap().parse().unwrap();
-        Self { process, address: ([127, 0, 0, 1], port).into() }
+        BufReader::new(process.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let port: u16 = line
+            .trim()
+            .strip_prefix("listening ")
+            .unwrap()
+            .parse()
+            .unwrap();
+        Self {
+            process,
+            address: ([127, 0, 0, 1], port).into(),
+        }
     }
 }
 
@@ -58,11 +70,18 @@ struct Visits {
 
 fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
     let mut stream = BufReader::new(TcpStream::connect(address).unwrap());
-    stream.get_ref().set_read_timeout(Some(time_limit(REDIS_COMMAND_TIMEOUT * 4))).unwrap();
+    stream
+        .get_ref()
+        .set_read_timeout(Some(time_limit(REDIS_COMMAND_TIMEOUT * 4)))
+        .unwrap();
     let (mut seen, mut cookie) = (Visits::default(), String::new());
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
-        write!(stream.get_mut(), "GET /visit HTTP/1.1\r\nHost: meet\r\nCookie: {cookie}\r\n\r\n").unwrap();
+        write!(
+            stream.get_mut(),
+            "GET /visit HTTP/1.1\r\nHost: meet\r\nCookie: {cookie}\r\n\r\n"
+        )
+        .unwrap();
         let (status, set, body) = read_response(&mut stream);
         seen.longest = seen.longest.max(began.elapsed());
         if status != 200 {
@@ -72,8 +91,13 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
         cookie = set.unwrap_or(cookie);
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         let number = body["visits"].as_u64().unwrap();
-        while seen.confirmed.last().is_some_and(|(_, last)| *last >= number) {
-            seen.forgotten.extend(seen.confirmed.pop().map(|(at, _)| at));
+        while seen
+            .confirmed
+            .last()
+            .is_some_and(|(_, last)| *last >= number)
+        {
+            seen.forgotten
+                .extend(seen.confirmed.pop().map(|(at, _)| at));
         }
         seen.confirmed.push((Instant::now(), number));
         std::thread::sleep(PAUSE);
@@ -86,7 +110,10 @@ fn read_response(stream: &mut BufReader<TcpStream>) -> (u16, Option<String>, Vec
     let (mut status, mut cookie, mut length) = (0, None, 0);
     loop {
         let mut line = String::new();
-        assert!(stream.read_line(&mut line).unwrap() > 0, "the server has ended");
+        assert!(
+            stream.read_line(&mut line).unwrap() > 0,
+            "the server has ended"
+        );
         let line = line.trim_end();
         if line.is_empty() {
             break;
@@ -132,15 +159,22 @@ async fn inject(lab: &mut TestCluster, fault: RedisFault) {
         RedisFault::Restarted => lab.cluster.terminate(&server).await.unwrap(),
         RedisFault::Exchanged => {
             let servers = lab.cluster.layout().managed_servers();
-            let other = servers.map(|(node, _)| node.name.clone()).find(|node| *node != primary).unwrap();
-            lab.ask(&["redis", "switch", other.as_str()]).assert_success();
+            let other = servers
+                .map(|(node, _)| node.name.clone())
+                .find(|node| *node != primary)
+                .unwrap();
+            lab.ask(&["redis", "switch", other.as_str()])
+                .assert_success();
         }
         RedisFault::CutOff => {
             let layout = lab.cluster.layout();
             let site = layout.node(&primary).unwrap().site.clone();
             for cut in [true, false] {
                 for other in layout.sites.iter().filter(|other| **other != site) {
-                    let shape = wan::LinkShape { cut, ..wan::LinkShape::default() };
+                    let shape = wan::LinkShape {
+                        cut,
+                        ..wan::LinkShape::default()
+                    };
                     lab.cluster.set_link(&site, other, shape).unwrap();
                     lab.cluster.set_link(other, &site, shape).unwrap();
                 }
@@ -154,8 +188,12 @@ async fn inject(lab: &mut TestCluster, fault: RedisFault) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_survive_every_redis_fault() {
-    let Some(programs) = SocketIo::installed() else { return };
-    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(programs) = SocketIo::installed() else {
+        return;
+    };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
+        return;
+    };
     lab.redis_pair();
     // Use a host without a Redis server, like most hosts.
     let mut logins = LoginServer::start(&programs, lab.endpoint("sbg-2"));
@@ -168,9 +206,15 @@ async fn logins_survive_every_redis_fault() {
             RedisFault::CutOff,
         ] {
             let moves = |lab: &TestCluster| {
-                lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone()
+                lab.ask(&["redis", "show", "--json"]).json()["moves"]
+                    .as_array()
+                    .unwrap()
+                    .clone()
             };
-            let (before, stop) = (moves(&lab).last().cloned(), Arc::new(AtomicBool::new(false)));
+            let (before, stop) = (
+                moves(&lab).last().cloned(),
+                Arc::new(AtomicBool::new(false)),
+            );
             let sim_clients: Vec<_> = (0..if is_strict() { VISITORS } else { VISITORS / 4 })
                 .map(|_| {
                     let (address, stop) = (logins.address, Arc::clone(&stop));
@@ -181,19 +225,37 @@ async fn logins_survive_every_redis_fault() {
             inject(&mut lab, fault).await;
             std::thread::sleep(Duration::from_millis(300));
             stop.store(true, Ordering::Relaxed);
-            let seen: Vec<_> = sim_clients.into_iter().map(|visitor| visitor.join().unwrap()).collect();
-            assert!(logins.process.try_wait().unwrap().is_none(), "{fault:?}: the server has ended");
+            let seen: Vec<_> = sim_clients
+                .into_iter()
+                .map(|visitor| visitor.join().unwrap())
+                .collect();
+            assert!(
+                logins.process.try_wait().unwrap().is_none(),
+                "{fault:?}: the server has ended"
+            );
 
             let longest = seen.iter().map(|visits| visits.longest).max().unwrap();
             assert!(
                 longest <= time_limit(REDIS_COMMAND_TIMEOUT + Duration::from_millis(100)),
                 "{fault:?}: a request took {longest:?}"
             );
-            let forgotten: Vec<_> = seen.iter().flat_map(|visits| &visits.forgotten).copied().collect();
+            let forgotten: Vec<_> = seen
+                .iter()
+                .flat_map(|visits| &visits.forgotten)
+                .copied()
+                .collect();
             let last = forgotten.iter().max();
-            let late = |window| forgotten.iter().filter(|at| *last.unwrap() - **at <= window).count();
-            let new: Vec<_> =
-                moves(&lab).into_iter().rev().take_while(|change| Some(change) != before.as_ref()).collect();
+            let late = |window| {
+                forgotten
+                    .iter()
+                    .filter(|at| *last.unwrap() - **at <= window)
+                    .count()
+            };
+            let new: Vec<_> = moves(&lab)
+                .into_iter()
+                .rev()
+                .take_while(|change| Some(change) != before.as_ref())
+                .collect();
             let admitted: usize = new.iter().map(|change| admitted(change, late)).sum();
             assert!(
                 forgotten.len() <= admitted,
@@ -204,7 +266,9 @@ async fn logins_survive_every_redis_fault() {
                 assert_eq!(forgotten.len(), 0, "{fault:?}: {new:?}");
             }
             let (confirmed, errors) = (
-                seen.iter().map(|visits| visits.confirmed.len()).sum::<usize>(),
+                seen.iter()
+                    .map(|visits| visits.confirmed.len())
+                    .sum::<usize>(),
                 seen.iter().map(|visits| visits.errors).sum::<usize>(),
             );
             println!(

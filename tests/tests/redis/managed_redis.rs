@@ -14,8 +14,8 @@ use twinsite_lab::wan;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{NodeName, Profile, SiteName, Timing};
 use twinsite_tests::{
-    REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, is_strict, profile, retry, run,
-    time_limit, wait_until,
+    REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, is_strict, profile, retry,
+    run, time_limit, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(20);
@@ -63,7 +63,12 @@ impl Clients {
             errors: Arc::default(),
             threads: Vec::new(),
         };
-        for (number, endpoint) in layout.nodes.iter().filter_map(|node| layout.endpoint(node)).enumerate() {
+        for (number, endpoint) in layout
+            .nodes
+            .iter()
+            .filter_map(|node| layout.endpoint(node))
+            .enumerate()
+        {
             clients.threads.push(clients.writer(number, endpoint));
             clients.threads.push(clients.reader(endpoint));
         }
@@ -79,17 +84,27 @@ impl Clients {
 
     /// Starts a writer, which returns its longest command latency.
     fn writer(&self, number: usize, endpoint: SocketAddr) -> JoinHandle<Duration> {
-        let (stop, written, errors) =
-            (Arc::clone(&self.stop), Arc::clone(&self.written), Arc::clone(&self.errors));
+        let (stop, written, errors) = (
+            Arc::clone(&self.stop),
+            Arc::clone(&self.written),
+            Arc::clone(&self.errors),
+        );
         std::thread::spawn(move || {
-            let (mut client, mut longest) = (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
+            let (mut client, mut longest) =
+                (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
             while !stop.load(Ordering::Relaxed) {
-                let (key, began) =
-                    (format!("sess:{number}:{}", SEQUENCE.fetch_add(1, Ordering::Relaxed)), Instant::now());
+                let (key, began) = (
+                    format!("sess:{number}:{}", SEQUENCE.fetch_add(1, Ordering::Relaxed)),
+                    Instant::now(),
+                );
                 let answer = ask(&mut client, &["SET", &key, "{}", "EX", "3600"]);
                 longest = longest.max(began.elapsed());
                 if answer == "+OK" {
-                    written.lock().push(AcknowledgedWrite { key, began, acknowledged: Instant::now() });
+                    written.lock().push(AcknowledgedWrite {
+                        key,
+                        began,
+                        acknowledged: Instant::now(),
+                    });
                 } else {
                     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
                     errors.fetch_add(1, Ordering::Relaxed);
@@ -101,10 +116,14 @@ impl Clients {
     }
 
     fn reader(&self, endpoint: SocketAddr) -> JoinHandle<Duration> {
-        let (stop, written, missed) =
-            (Arc::clone(&self.stop), Arc::clone(&self.written), Arc::clone(&self.missed));
+        let (stop, written, missed) = (
+            Arc::clone(&self.stop),
+            Arc::clone(&self.written),
+            Arc::clone(&self.missed),
+        );
         std::thread::spawn(move || {
-            let (mut client, mut longest) = (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
+            let (mut client, mut longest) =
+                (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
             while !stop.load(Ordering::Relaxed) {
                 let newest = written.lock().last().map(|written| written.key.clone());
                 if let Some(key) = newest {
@@ -127,7 +146,10 @@ impl Clients {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             let longest = thread.join().unwrap();
-            assert!(longest <= time_limit(REDIS_COMMAND_TIMEOUT + ON_TOP), "a command took {longest:?}");
+            assert!(
+                longest <= time_limit(REDIS_COMMAND_TIMEOUT + ON_TOP),
+                "a command took {longest:?}"
+            );
         }
         let written = self.written.lock().clone();
         let mut client = RedisClient::connect(endpoint).unwrap();
@@ -139,15 +161,34 @@ impl Clients {
                     break answer != "$-1";
                 }
             };
-            if found { kept.push(write) } else { lost.push(write) }
+            if found {
+                kept.push(write)
+            } else {
+                lost.push(write)
+            }
         }
-        assert!(kept.len() > 100, "hardly anything was written: {}", kept.len());
+        assert!(
+            kept.len() > 100,
+            "hardly anything was written: {}",
+            kept.len()
+        );
         let shown = lab.ask(&["redis", "show", "--json"]).json();
         let last = lost.iter().map(|write| write.acknowledged).max();
-        let late = |window| lost.iter().filter(|write| last.unwrap() - write.acknowledged <= window).count();
+        let late = |window| {
+            lost.iter()
+                .filter(|write| last.unwrap() - write.acknowledged <= window)
+                .count()
+        };
         let moves = shown["moves"].as_array().unwrap();
-        let admitted = moves.iter().map(|change| admitted(change, late)).sum::<usize>();
-        assert!(lost.len() <= admitted, "{} are lost, {admitted} admitted: {lost:?} {shown:#}", lost.len());
+        let admitted = moves
+            .iter()
+            .map(|change| admitted(change, late))
+            .sum::<usize>();
+        assert!(
+            lost.len() <= admitted,
+            "{} are lost, {admitted} admitted: {lost:?} {shown:#}",
+            lost.len()
+        );
         for missed in self.missed.lock().iter() {
             let was_kept = kept.iter().find(|write| write.key == missed.key);
             assert!(
@@ -156,10 +197,18 @@ impl Clients {
             );
         }
         // A server loses only its last writes. A lost write after another server's kept write shows that both were in use.
-        for (first, write) in lost.iter().flat_map(|first| kept.iter().map(move |write| (first, write))) {
+        for (first, write) in lost
+            .iter()
+            .flat_map(|first| kept.iter().map(move |write| (first, write)))
+        {
             let of_other = write.began > first.acknowledged;
-            let later = lost.iter().find(|later| of_other && later.began > write.acknowledged);
-            assert!(later.is_none(), "two servers were used concurrently: {first:?}, {write:?}, {later:?}");
+            let later = lost
+                .iter()
+                .find(|later| of_other && later.began > write.acknowledged);
+            assert!(
+                later.is_none(),
+                "two servers were used concurrently: {first:?}, {write:?}, {later:?}"
+            );
         }
         lost.len()
     }
@@ -167,12 +216,16 @@ impl Clients {
 
 /// Returns the response of an endpoint, which never closes the connection.
 fn ask(client: &mut RedisClient, words: &[&str]) -> String {
-    client.ask(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
+    client
+        .ask(words)
+        .unwrap_or_else(|error| panic!("{words:?}: {error}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_site_stops_using_its_redis_before_failover() {
-    let Some(lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(lab) = TestCluster::start_with_managed_redis().await else {
+        return;
+    };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let layout = lab.cluster.layout();
@@ -194,15 +247,22 @@ async fn an_isolated_site_stops_using_its_redis_before_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_redis_switch_loses_no_write() {
-    let Some(lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(lab) = TestCluster::start_with_managed_redis().await else {
+        return;
+    };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
-        let servers: Vec<_> =
-            lab.cluster.layout().managed_servers().map(|(node, _)| node.name.clone()).collect();
+        let servers: Vec<_> = lab
+            .cluster
+            .layout()
+            .managed_servers()
+            .map(|(node, _)| node.name.clone())
+            .collect();
         let other = servers.iter().find(|server| **server != primary).unwrap();
         let clients = Clients::start(&lab);
         clients.wait_for_writes();
-        lab.ask(&["redis", "switch", other.as_str()]).assert_success();
+        lab.ask(&["redis", "switch", other.as_str()])
+            .assert_success();
         wait_until("the switch", SOON, || lab.redis_pair() == *other);
         clients.wait_for_writes();
         assert_eq!(clients.errors.load(Ordering::Relaxed), 0);
@@ -224,7 +284,9 @@ async fn a_planned_redis_switch_loses_no_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_waits_for_the_reports_of_a_distant_target() {
-    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan).await else { return };
+    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan).await else {
+        return;
+    };
     let primary = lab.redis_pair();
     let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
     let (target, far) = lab
@@ -234,19 +296,33 @@ async fn a_new_leader_waits_for_the_reports_of_a_distant_target() {
         .find(|(node, _)| node.site != site)
         .map(|(node, _)| (node.name.clone(), node.site.clone()))
         .unwrap();
-    let shape = wan::LinkShape { delay: Duration::from_millis(80), ..wan::LinkShape::default() };
+    let shape = wan::LinkShape {
+        delay: Duration::from_millis(80),
+        ..wan::LinkShape::default()
+    };
     lab.cluster.set_link(&far, &site, shape).unwrap();
     lab.cluster.set_link(&site, &far, shape).unwrap();
     lab.ask(&["members", "lead", "wit-1"]).assert_success();
-    lab.ask(&["members", "lead", primary.as_str()]).assert_success();
-    lab.ask(&["redis", "switch", target.as_str()]).assert_success();
+    lab.ask(&["members", "lead", primary.as_str()])
+        .assert_success();
+    lab.ask(&["redis", "switch", target.as_str()])
+        .assert_success();
     lab.wait_for_other_primary(&primary);
 }
 
 /// Disconnects or reconnects a site.
 fn cut_off(lab: &TestCluster, site: &SiteName, cut: bool) {
-    for other in lab.cluster.layout().sites.iter().filter(|other| *other != site) {
-        let shape = wan::LinkShape { cut, ..wan::LinkShape::default() };
+    for other in lab
+        .cluster
+        .layout()
+        .sites
+        .iter()
+        .filter(|other| *other != site)
+    {
+        let shape = wan::LinkShape {
+            cut,
+            ..wan::LinkShape::default()
+        };
         lab.cluster.set_link(site, other, shape).unwrap();
         lab.cluster.set_link(other, site, shape).unwrap();
     }
@@ -255,15 +331,24 @@ fn cut_off(lab: &TestCluster, site: &SiteName, cut: bool) {
 /// An endpoint without its node queries all other nodes in turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
+        return;
+    };
     for round in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
-        let other = if site.as_str() == "gra" { "sbg-1" } else { "gra-1" };
+        let other = if site.as_str() == "gra" {
+            "sbg-1"
+        } else {
+            "gra-1"
+        };
         let orphan = format!("{site}-2");
         let mut client = RedisClient::connect(lab.endpoint(&orphan)).unwrap();
         let clients = Clients::start(&lab);
-        lab.cluster.kill(&TestCluster::node(&orphan.parse().unwrap())).await.unwrap();
+        lab.cluster
+            .kill(&TestCluster::node(&orphan.parse().unwrap()))
+            .await
+            .unwrap();
         // Every permit of its own node expires.
         std::thread::sleep(Timing::of(profile()).permit() * 3);
         assert_eq!(ask(&mut client, &["SET", "before", "1"]), "+OK");
@@ -271,7 +356,11 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
         let fault = ["cut", "kill", "switch"][round % 3];
         match fault {
             "cut" => cut_off(&lab, &site, true),
-            "kill" => lab.cluster.kill(&ProcessName::ManagedRedis(primary.clone())).await.unwrap(),
+            "kill" => lab
+                .cluster
+                .kill(&ProcessName::ManagedRedis(primary.clone()))
+                .await
+                .unwrap(),
             _ => assert_eq!(lab.ask(&["redis", "switch", other]).code, 0),
         }
         // The history must cover the change on both sides of a cut.
@@ -282,38 +371,59 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
         lab.start_missing();
         assert_eq!(lab.redis_pair().as_str(), other);
         let lost = clients.end(&lab, lab.endpoint(&orphan));
-        assert!(fault != "switch" || lost == 0, "a planned change lost {lost} writes");
+        assert!(
+            fault != "switch" || lost == 0,
+            "a planned change lost {lost} writes"
+        );
         println!("round {round}, {fault} without node {orphan}: {lost} writes lost");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_switchover_without_redis_needs_an_override() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
+        return;
+    };
     lab.redis_pair();
     let servers = ["gra-1", "sbg-1"].map(|node| ProcessName::ManagedRedis(node.parse().unwrap()));
     lab.cluster.kill_all(&servers).await.unwrap();
     let warning = "every participant who reconnects would be thrown out";
-    wait_until("the plan objects", SOON, || lab.ask(&["switchover", "--plan"]).out.contains(warning));
+    wait_until("the plan objects", SOON, || {
+        lab.ask(&["switchover", "--plan"]).out.contains(warning)
+    });
     let refused = lab.ask(&["switchover"]);
-    assert!(refused.code == 1 && refused.err.contains(warning), "{}: {}", refused.code, refused.err);
+    assert!(
+        refused.code == 1 && refused.err.contains(warning),
+        "{}: {}",
+        refused.code,
+        refused.err
+    );
     let forced = ["switchover", "--override", "target-reaches-store", "--plan"];
     let plan = lab.ask(&forced).assert_success().out;
-    assert!(plan.lines().any(|line| line.contains("OVERRIDDEN") && line.contains(warning)), "{plan}");
+    assert!(
+        plan.lines()
+            .any(|line| line.contains("OVERRIDDEN") && line.contains(warning)),
+        "{plan}"
+    );
     lab.ask(&forced[..3]).assert_success();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applied_settings_reach_a_running_redis_endpoint() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis_and(profile()).await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis_and(profile()).await else {
+        return;
+    };
     lab.redis_pair();
     let mut client = RedisClient::connect(lab.endpoint("gra-2")).unwrap();
     lab.set_redis(|redis| {
         redis.timeout = HumanDuration(Duration::from_secs(1));
         redis.serve_stale = Some(HumanDuration(Duration::from_hours(1)));
     });
-    let log =
-        std::fs::read_to_string(lab.cluster.log(&ProcessName::Endpoint("gra-2".parse().unwrap()))).unwrap();
+    let log = std::fs::read_to_string(
+        lab.cluster
+            .log(&ProcessName::Endpoint("gra-2".parse().unwrap())),
+    )
+    .unwrap();
     assert!(!log.contains("Permit {"), "{log}");
 
     ask_until(&mut client, &["SET", "sess:anna", "anna"], "+OK");
@@ -322,19 +432,32 @@ async fn applied_settings_reach_a_running_redis_endpoint() {
     assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
     let start = Instant::now();
     assert!(ask(&mut client, &["GET", "sess:bert"]).starts_with("-TRYAGAIN"));
-    assert!(start.elapsed() < REDIS_COMMAND_TIMEOUT, "{:?}", start.elapsed());
+    assert!(
+        start.elapsed() < REDIS_COMMAND_TIMEOUT,
+        "{:?}",
+        start.elapsed()
+    );
     wait_until("both causes are shown", SOON, || {
-        lab.ask(&["redis", "show"]).out.matches("connection refused; start it").count() == 2
+        lab.ask(&["redis", "show"])
+            .out
+            .matches("connection refused; start it")
+            .count()
+            == 2
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
+        return;
+    };
     lab.redis_pair();
     for (_, address) in lab.cluster.layout().managed_servers() {
         let mut server = RedisClient::connect(address).unwrap();
-        assert_eq!(ask(&mut server, &["CONFIG", "SET", "requirepass", "secret"]), "+OK");
+        assert_eq!(
+            ask(&mut server, &["CONFIG", "SET", "requirepass", "secret"]),
+            "+OK"
+        );
         ask(&mut server, &["CLIENT", "KILL", "TYPE", "normal"]);
     }
     let remedy = "put its password into credentials/redis.password";
@@ -346,14 +469,21 @@ async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
     }
     let config = lab.cluster.directory().join("gra-1/node.toml");
     let check = || run(&["check", "--config", config.to_str().unwrap()]);
-    assert!(check().code != 0 && check().out.contains(remedy), "{:?}", check());
+    assert!(
+        check().code != 0 && check().out.contains(remedy),
+        "{:?}",
+        check()
+    );
 
     for node in ["gra-1", "sbg-1"] {
         let folder = lab.cluster.directory().join(node).join("credentials");
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("redis.password"), "secret\n").unwrap();
         for process in [ProcessName::Node, ProcessName::Endpoint] {
-            lab.cluster.terminate(&process(node.parse().unwrap())).await.unwrap();
+            lab.cluster
+                .terminate(&process(node.parse().unwrap()))
+                .await
+                .unwrap();
         }
     }
     lab.start_missing();
@@ -363,7 +493,12 @@ async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
 
 /// Connects directly to the server on a node's host.
 fn server(lab: &TestCluster, node: &NodeName) -> RedisClient {
-    let (_, address) = lab.cluster.layout().managed_servers().find(|(host, _)| host.name == *node).unwrap();
+    let (_, address) = lab
+        .cluster
+        .layout()
+        .managed_servers()
+        .find(|(host, _)| host.name == *node)
+        .unwrap();
     RedisClient::connect(address).unwrap()
 }
 
@@ -385,12 +520,21 @@ fn fill_disk(server: &mut RedisClient) {
 
 fn wait_for_warning(lab: &TestCluster, node: &NodeName, text: &str) {
     let line = format!("the Redis beside {node}: {text}");
-    wait_until(&line, SOON, || lab.ask(&["redis", "show"]).out.contains(&line));
+    wait_until(&line, SOON, || {
+        lab.ask(&["redis", "show"]).out.contains(&line)
+    });
     let has_alarm = |host: &NodeName| {
         let log = std::fs::read_to_string(lab.cluster.log(&TestCluster::node(host))).unwrap();
-        log.lines().any(|line| line.contains("redis-impaired") && line.contains(text))
+        log.lines()
+            .any(|line| line.contains("redis-impaired") && line.contains(text))
     };
-    wait_until("an alarm", SOON, || lab.cluster.layout().nodes.iter().any(|host| has_alarm(&host.name)));
+    wait_until("an alarm", SOON, || {
+        lab.cluster
+            .layout()
+            .nodes
+            .iter()
+            .any(|host| has_alarm(&host.name))
+    });
 }
 
 /// Repeats a command until its response contains `wanted`, and returns the time that this took.
@@ -398,7 +542,11 @@ fn ask_until(client: &mut RedisClient, words: &[&str], wanted: &str) -> Duration
     let began = Instant::now();
     retry(wanted, SOON, || {
         let answer = ask(client, words);
-        if answer.contains(wanted) { Ok(began.elapsed()) } else { Err(answer) }
+        if answer.contains(wanted) {
+            Ok(began.elapsed())
+        } else {
+            Err(answer)
+        }
     })
 }
 
@@ -408,17 +556,30 @@ async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
         return;
     };
     let primary = lab.redis_pair();
-    let (mut direct, mut client) =
-        (server(&lab, &primary), RedisClient::connect(lab.endpoint("gra-2")).unwrap());
-    let changes = || lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone();
+    let (mut direct, mut client) = (
+        server(&lab, &primary),
+        RedisClient::connect(lab.endpoint("gra-2")).unwrap(),
+    );
+    let changes = || {
+        lab.ask(&["redis", "show", "--json"]).json()["moves"]
+            .as_array()
+            .unwrap()
+            .clone()
+    };
     let before = changes().len();
     ask_until(&mut client, &["SET", "sess:anna", "anna"], "+OK");
 
-    assert_eq!(ask(&mut direct, &["CONFIG", "SET", "maxmemory", "1"]), "+OK");
+    assert_eq!(
+        ask(&mut direct, &["CONFIG", "SET", "maxmemory", "1"]),
+        "+OK"
+    );
     assert!(ask(&mut client, &["SET", "a", "b"]).starts_with("-OOM"));
     wait_for_warning(&lab, &primary, "it has reached `maxmemory`");
     assert_eq!(changes().len(), before);
-    assert_eq!(ask(&mut direct, &["CONFIG", "SET", "maxmemory", "256mb"]), "+OK");
+    assert_eq!(
+        ask(&mut direct, &["CONFIG", "SET", "maxmemory", "256mb"]),
+        "+OK"
+    );
 
     fill_disk(&mut direct);
     ask_until(&mut client, &["SET", "a", "b"], "-MISCONF");
@@ -432,7 +593,10 @@ async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
     // The old primary still replicates.
     ask_until(&mut direct, &["GET", "sess:bert"], "bert");
     let changes = changes();
-    assert!(changes.len() == before + 1 && changes[before]["may_lack"].is_null(), "{changes:?}");
+    assert!(
+        changes.len() == before + 1 && changes[before]["may_lack"].is_null(),
+        "{changes:?}"
+    );
 }
 
 /// Starts a cluster whose primary is not at the owner's site. Returns it with the owner and the primary's node.
@@ -441,10 +605,18 @@ async fn start_apart() -> Option<(TestCluster, NodeLayout, NodeLayout)> {
     let layout = lab.cluster.layout();
     let owner = twinsite_tests::owner(&lab.status().unwrap()).unwrap();
     let owner = layout.node(&owner.parse().unwrap()).unwrap().clone();
-    let far = layout.managed_servers().find(|(node, _)| node.site != owner.site).unwrap().0.clone();
+    let far = layout
+        .managed_servers()
+        .find(|(node, _)| node.site != owner.site)
+        .unwrap()
+        .0
+        .clone();
     lab.redis_pair();
-    lab.ask(&["redis", "switch", far.name.as_str()]).assert_success();
-    wait_until("the primary is at the other site", SOON, || lab.redis_pair() == far.name);
+    lab.ask(&["redis", "switch", far.name.as_str()])
+        .assert_success();
+    wait_until("the primary is at the other site", SOON, || {
+        lab.redis_pair() == far.name
+    });
     Some((lab, owner, far))
 }
 
@@ -453,13 +625,24 @@ fn cut_between(lab: &TestCluster, one: &SiteName, other: &SiteName) {
     // After a while in a whole network, a witness would pass the leadership on.
     lab.ask(&["members", "lead", "wit-1"]).assert_success();
     for (from, to) in [(one, other), (other, one)] {
-        lab.cluster.set_link(from, to, wan::LinkShape { cut: true, ..wan::LinkShape::default() }).unwrap();
+        lab.cluster
+            .set_link(
+                from,
+                to,
+                wan::LinkShape {
+                    cut: true,
+                    ..wan::LinkShape::default()
+                },
+            )
+            .unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_primary_moves_to_the_owner_when_the_sites_are_cut() {
-    let Some((lab, owner, far)) = start_apart().await else { return };
+    let Some((lab, owner, far)) = start_apart().await else {
+        return;
+    };
     let mut client = RedisClient::connect(lab.endpoint(owner.name.as_str())).unwrap();
     ask_until(&mut client, &["SET", "sess:anna", "anna"], "+OK");
 
@@ -469,19 +652,36 @@ async fn the_primary_moves_to_the_owner_when_the_sites_are_cut() {
         "anna",
     );
     cut_between(&lab, &owner.site, &far.site);
-    println!("sites cut: writes succeed after {:?}", ask_until(&mut client, &["SET", "a", "b"], "+OK"));
+    println!(
+        "sites cut: writes succeed after {:?}",
+        ask_until(&mut client, &["SET", "a", "b"], "+OK")
+    );
     assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
-    wait_for_warning(&lab, &far.name, &format!("{}-1 does not reach it", owner.site));
+    wait_for_warning(
+        &lab,
+        &far.name,
+        &format!("{}-1 does not reach it", owner.site),
+    );
     let shown = lab.ask(&["redis", "show", "--json"]).json();
-    let why = shown["moves"].as_array().unwrap().last().unwrap()["why"].as_str().unwrap();
-    assert_eq!(why, format!("the primary is impaired: the endpoint on {} does not reach it", owner.name));
+    let why = shown["moves"].as_array().unwrap().last().unwrap()["why"]
+        .as_str()
+        .unwrap();
+    assert_eq!(
+        why,
+        format!(
+            "the primary is impaired: the endpoint on {} does not reach it",
+            owner.name
+        )
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cut_loses_no_key_to_an_empty_replica() {
     /// Longer than the takeover by a replica that is in step.
     const CUT: Duration = Duration::from_secs(12);
-    let Some((mut lab, owner, far)) = start_apart().await else { return };
+    let Some((mut lab, owner, far)) = start_apart().await else {
+        return;
+    };
     let near: NodeName = format!("{}-1", owner.site).parse().unwrap();
     let mut client = RedisClient::connect(lab.endpoint(owner.name.as_str())).unwrap();
     let keys: Vec<_> = (0..269).map(|number| format!("sess:{number}")).collect();
@@ -490,34 +690,54 @@ async fn a_cut_loses_no_key_to_an_empty_replica() {
     }
     // The replica gets a new disk, and the primary keeps it waiting for a copy.
     let delay_copies = |lab: &TestCluster, seconds| {
-        for (key, value) in [("repl-diskless-sync", "yes"), ("repl-diskless-sync-delay", seconds)] {
-            assert_eq!(ask(&mut server(lab, &far.name), &["CONFIG", "SET", key, value]), "+OK");
+        for (key, value) in [
+            ("repl-diskless-sync", "yes"),
+            ("repl-diskless-sync-delay", seconds),
+        ] {
+            assert_eq!(
+                ask(&mut server(lab, &far.name), &["CONFIG", "SET", key, value]),
+                "+OK"
+            );
         }
     };
     delay_copies(&lab, "3600");
-    lab.cluster.kill(&ProcessName::ManagedRedis(near.clone())).await.unwrap();
+    lab.cluster
+        .kill(&ProcessName::ManagedRedis(near.clone()))
+        .await
+        .unwrap();
     let folder = lab.cluster.directory().join(near.as_str()).join("redis");
     std::fs::remove_dir_all(&folder).unwrap();
     std::fs::create_dir(&folder).unwrap();
     lab.start_missing();
-    wait_until("an empty replica", SOON, || lab.ask(&["redis", "show"]).out.contains("NOT CONNECTED"));
+    wait_until("an empty replica", SOON, || {
+        lab.ask(&["redis", "show"]).out.contains("NOT CONNECTED")
+    });
 
     cut_between(&lab, &owner.site, &far.site);
     let (began, mut has_alarm) = (Instant::now(), false);
-    let choice = format!("stop that primary and discard its data with `twinsite redis switch {near}`");
+    let choice =
+        format!("stop that primary and discard its data with `twinsite redis switch {near}`");
     retry("an alarm or a takeover", CUT + SOON, || {
         let status = lab.ask(&["status"]).out;
         has_alarm |= status.contains(&choice);
-        let is_over = ask(&mut client, &["SET", "a", "b"]) == "+OK" || (has_alarm && began.elapsed() >= CUT);
+        let is_over =
+            ask(&mut client, &["SET", "a", "b"]) == "+OK" || (has_alarm && began.elapsed() >= CUT);
         is_over.then_some(()).ok_or(status)
     });
     println!("the cut lasted {:?}", began.elapsed());
     lab.cluster.heal_links().unwrap();
     delay_copies(&lab, "0");
     lab.redis_pair();
-    let exists: Vec<_> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let exists: Vec<_> = ["EXISTS"]
+        .into_iter()
+        .chain(keys.iter().map(String::as_str))
+        .collect();
     for node in [&far.name, &near] {
-        assert_eq!(ask(&mut server(&lab, node), &exists), ":269", "keys beside {node}");
+        assert_eq!(
+            ask(&mut server(&lab, node), &exists),
+            ":269",
+            "keys beside {node}"
+        );
     }
     assert!(has_alarm);
 }
@@ -527,7 +747,9 @@ mod sample {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn sessions_survive_every_redis_fault() {
-        let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+        let Some(mut lab) = TestCluster::start_with_managed_redis().await else {
+            return;
+        };
         for round in 0..count("TWINSITE_ROUNDS", 1) {
             for fault in ["kill", "freeze", "node"] {
                 let primary = lab.redis_pair();
@@ -553,7 +775,10 @@ mod sample {
                 println!(
                     "round {round}, {fault} of the Redis beside {primary}: {lost} writes lost, {errors} errors"
                 );
-                assert_eq!(errors, 0, "the other server takes over before any command times out");
+                assert_eq!(
+                    errors, 0,
+                    "the other server takes over before any command times out"
+                );
             }
         }
     }

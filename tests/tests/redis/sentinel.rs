@@ -20,15 +20,24 @@ impl Drop for ChildGuard {
 }
 
 pub(crate) fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port()
 }
 
 pub(crate) fn redis(arguments: &[&str], port: u16) -> ChildGuard {
     let port = port.to_string();
     let mut command = Command::new("redis-server");
-    command.args(arguments).args(["--port", &port, "--bind", "127.0.0.1"]).stdout(Stdio::null());
+    command
+        .args(arguments)
+        .args(["--port", &port, "--bind", "127.0.0.1"])
+        .stdout(Stdio::null());
     let running = ChildGuard(command.spawn().unwrap());
-    wait("a Redis that listens", || TcpStream::connect(format!("127.0.0.1:{port}")).is_ok());
+    wait("a Redis that listens", || {
+        TcpStream::connect(format!("127.0.0.1:{port}")).is_ok()
+    });
     running
 }
 
@@ -45,7 +54,14 @@ fn the_endpoint_follows_the_sentinels() {
     let lone = LoneNode::standard();
     let folder = lone.folder.path().display().to_string();
     let [first, second, sentinel, listen] = [(); 4].map(|()| free_port());
-    let own = ["--save", "", "--dir", &folder, "--repl-diskless-sync-delay", "0"];
+    let own = [
+        "--save",
+        "",
+        "--dir",
+        &folder,
+        "--repl-diskless-sync-delay",
+        "0",
+    ];
     let primary = redis(&own, first);
     let of_first = format!("127.0.0.1 {first}");
     let _replica = redis(&[&own[..], &["--replicaof", &of_first]].concat(), second);
@@ -82,10 +98,17 @@ fn the_endpoint_follows_the_sentinels() {
     let mut client = RedisClient::connect(address).unwrap();
     assert_eq!(client.ask(&["SET", "a", "1"]).unwrap(), "+OK");
     let query = |port: u16, words: &[&str]| {
-        RedisClient::connect(([127, 0, 0, 1], port).into()).unwrap().ask(words).unwrap()
+        RedisClient::connect(([127, 0, 0, 1], port).into())
+            .unwrap()
+            .ask(words)
+            .unwrap()
     };
-    wait("a replica that has it", || query(second, &["GET", "a"]) == "1");
-    wait("a Sentinel that knows the replica", || query(sentinel, &["INFO", "sentinel"]).contains("slaves=1"));
+    wait("a replica that has it", || {
+        query(second, &["GET", "a"]) == "1"
+    });
+    wait("a Sentinel that knows the replica", || {
+        query(sentinel, &["INFO", "sentinel"]).contains("slaves=1")
+    });
     let mut beside = UnixStream::connect(&socket).unwrap();
     beside.write_all(b"GET a\r\n").unwrap();
     let mut answer = [0; 7];
@@ -122,7 +145,12 @@ fn sentinels_and_servers_may_need_tls_and_different_passwords() {
                 .unwrap(),
         )
     };
-    let _primary = start("primary.conf", primary, "requirepass of-servers\nsave \"\"", &[]);
+    let _primary = start(
+        "primary.conf",
+        primary,
+        "requirepass of-servers\nsave \"\"",
+        &[],
+    );
     let monitor = format!(
         "requirepass of-sentinels\nsentinel monitor meet 127.0.0.1 {primary} 1\nsentinel auth-pass meet of-servers"
     );
@@ -132,12 +160,18 @@ fn sentinels_and_servers_may_need_tls_and_different_passwords() {
     let spec = format!(
         "[redis]\ntimeout = '1s'\n[redis.sentinel]\nname = 'meet'\naddresses = ['127.0.0.1:{sentinel}']"
     );
-    lone.write("cluster.toml", &format!("{}\n{spec}\n", lone.read("cluster.toml")));
+    lone.write(
+        "cluster.toml",
+        &format!("{}\n{spec}\n", lone.read("cluster.toml")),
+    );
     let host = format!(
         "[redis]\nlisten = '127.0.0.1:{listen}'\nsentinel_tls = true\nsentinel_password_file = 'sentinel.password'\n\
          [sessions]\npassword_file = 'server.password'\nca_file = 'redis.pem'"
     );
-    lone.write("node.toml", &format!("{}\n{host}\n", lone.read("node.toml")));
+    lone.write(
+        "node.toml",
+        &format!("{}\n{host}\n", lone.read("node.toml")),
+    );
     let _endpoint = ChildGuard(lone.spawn("redis-endpoint"));
     let write = || {
         RedisClient::connect(([127, 0, 0, 1], listen).into())

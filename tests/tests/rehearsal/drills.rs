@@ -11,8 +11,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use twinsite_drill::process_identity::ProcessIdentity;
 use twinsite_tests::{
-    CommandOutput, assert_drill_holds, lab_is_possible, lab_namespaces, profile, program, retry, run,
-    run_command, skip,
+    CommandOutput, assert_drill_holds, lab_is_possible, lab_namespaces, profile, program, retry,
+    run, run_command, skip,
 };
 
 /// Timeout for any expected effect.
@@ -40,9 +40,19 @@ impl Reports {
     fn begin(&self, arguments: &[&str]) -> DrillProcess {
         let words = self.path().join("words.txt");
         let mut command = Command::new(program());
-        command.args(["drill", "run"]).args(arguments).arg("--reports").arg(self.path());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(fs::File::create(&words).unwrap());
-        DrillProcess { child: command.spawn().unwrap(), words }
+        command
+            .args(["drill", "run"])
+            .args(arguments)
+            .arg("--reports")
+            .arg(self.path());
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(fs::File::create(&words).unwrap());
+        DrillProcess {
+            child: command.spawn().unwrap(),
+            words,
+        }
     }
 
     fn history(&self) -> Vec<Value> {
@@ -63,7 +73,11 @@ impl DrillProcess {
     fn wait_for(&self, what: &str) {
         retry(what, SOON, || {
             let words = fs::read_to_string(&self.words).unwrap();
-            if words.contains(what) { Ok(()) } else { Err(words) }
+            if words.contains(what) {
+                Ok(())
+            } else {
+                Err(words)
+            }
         });
     }
 
@@ -71,7 +85,10 @@ impl DrillProcess {
     #[track_caller]
     fn code(&mut self) -> Option<i32> {
         let words = || fs::read_to_string(&self.words).unwrap();
-        retry("the end of the drill", SOON, || self.child.try_wait().unwrap().ok_or_else(words)).code()
+        retry("the end of the drill", SOON, || {
+            self.child.try_wait().unwrap().ok_or_else(words)
+        })
+        .code()
     }
 }
 
@@ -98,12 +115,20 @@ fn descendants(of: u32) -> Vec<ProcessIdentity> {
         found.extend(all.iter().filter(|pid| parent(**pid) == Some(one)));
         looked += 1;
     }
-    found.into_iter().skip(1).filter_map(ProcessIdentity::of).collect()
+    found
+        .into_iter()
+        .skip(1)
+        .filter_map(ProcessIdentity::of)
+        .collect()
 }
 
 #[track_caller]
 fn gone(what: &str, still: impl Fn() -> Vec<String>) {
-    retry(what, SOON, || Some(still().join(", ")).filter(|left| !left.is_empty()).map_or(Ok(()), Err));
+    retry(what, SOON, || {
+        Some(still().join(", "))
+            .filter(|left| !left.is_empty())
+            .map_or(Ok(()), Err)
+    });
 }
 
 /// Writes a scenario with a long wait, during which the drill can be inspected.
@@ -146,23 +171,54 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
         _ => 1,
     };
     assert_eq!(output.code, code, "{output:?}");
-    assert_eq!((&report["origin"], &report["version"]), (&"loopback".into(), &1.into()));
+    assert_eq!(
+        (&report["origin"], &report["version"]),
+        (&"loopback".into(), &1.into())
+    );
     assert_drill_holds(&report);
     let spans = &report["runs"][0]["spans"];
-    let phases: Vec<_> =
-        spans["phases"].as_array().unwrap().iter().map(|span| span["phase"].as_str().unwrap()).collect();
-    assert!(phases.contains(&"detect") && phases.contains(&"verify"), "{spans:#}");
-    let nodes: Vec<_> = spans["nodes"].as_array().unwrap().iter().map(|node| node["node"].clone()).collect();
-    let owner = |key: &str| report["runs"][0][key].as_str().unwrap().split(' ').next().unwrap().to_owned();
+    let phases: Vec<_> = spans["phases"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|span| span["phase"].as_str().unwrap())
+        .collect();
+    assert!(
+        phases.contains(&"detect") && phases.contains(&"verify"),
+        "{spans:#}"
+    );
+    let nodes: Vec<_> = spans["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| node["node"].clone())
+        .collect();
+    let owner = |key: &str| {
+        report["runs"][0][key]
+            .as_str()
+            .unwrap()
+            .split(' ')
+            .next()
+            .unwrap()
+            .to_owned()
+    };
     for node in [owner("owner_before"), owner("owner_after")] {
         assert!(nodes.contains(&node.as_str().into()), "{node}: {spans:#}");
     }
 
     let history = reports.history();
-    let [entry] = history.as_slice() else { panic!("{history:?}") };
-    assert_eq!((&entry["scenario"], &entry["verdict"]), (&"owner-killed".into(), &report["verdict"]));
+    let [entry] = history.as_slice() else {
+        panic!("{history:?}")
+    };
+    assert_eq!(
+        (&entry["scenario"], &entry["verdict"]),
+        (&"owner-killed".into(), &report["verdict"])
+    );
     let id = entry["id"].as_str().unwrap();
-    assert!(output.err.contains(&format!("{id}/report.html")), "{output:?}");
+    assert!(
+        output.err.contains(&format!("{id}/report.html")),
+        "{output:?}"
+    );
     let folder = Path::new(entry["folder"].as_str().unwrap());
     let kept = |file: &str| fs::read_to_string(folder.join(file)).unwrap();
     assert!(kept("scenario.toml").contains("name = \"owner-killed\""));
@@ -172,10 +228,18 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
         assert_eq!(output.code, 0, "{output:?}");
         output.out
     };
-    assert_eq!(serde_json::from_str::<Value>(&shown("json")).unwrap(), report);
+    assert_eq!(
+        serde_json::from_str::<Value>(&shown("json")).unwrap(),
+        report
+    );
     assert!(shown("text").contains("limit http_gap"));
-    let newest =
-        reports.ask(&["report", "--format", "html", "-o", html.with_extension("2").to_str().unwrap()]);
+    let newest = reports.ask(&[
+        "report",
+        "--format",
+        "html",
+        "-o",
+        html.with_extension("2").to_str().unwrap(),
+    ]);
     assert_eq!(newest.code, 0, "{newest:?}");
     let page = fs::read_to_string(&html).unwrap();
     assert_eq!(fs::read_to_string(html.with_extension("2")).unwrap(), page);
@@ -186,8 +250,14 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
     for elsewhere in ["http:", "https:", "<script", "<link", "<img", "url("] {
         assert!(!page.contains(elsewhere), "{elsewhere}");
     }
-    assert!(page.contains("class=\"gap-band\"") && page.contains("class=\"phase detect\""), "{page}");
-    assert_eq!(shown("junit").trim_end(), fs::read_to_string(&junit).unwrap().trim_end());
+    assert!(
+        page.contains("class=\"gap-band\"") && page.contains("class=\"phase detect\""),
+        "{page}"
+    );
+    assert_eq!(
+        shown("junit").trim_end(),
+        fs::read_to_string(&junit).unwrap().trim_end()
+    );
     xml_is_right(&junit, passed);
 
     let unknown = reports.ask(&["report", "../x"]);
@@ -204,13 +274,20 @@ fn xml_is_right(file: &Path, passed: bool) {
                   assert int(suite.get('tests')) == len(cases) > 8, len(cases)\n\
                   assert int(suite.get('failures')) == len(failed)\n\
                   print('failed' if failed else 'passed')";
-    let parsed = Command::new("python3").args(["-c", script]).arg(file).output();
+    let parsed = Command::new("python3")
+        .args(["-c", script])
+        .arg(file)
+        .output();
     let Ok(parsed) = parsed else {
         skip("python3 is not installed");
         return;
     };
     let stdout = String::from_utf8_lossy(&parsed.stdout);
-    assert_eq!(stdout.trim(), if passed { "passed" } else { "failed" }, "{parsed:?}");
+    assert_eq!(
+        stdout.trim(),
+        if passed { "passed" } else { "failed" },
+        "{parsed:?}"
+    );
 }
 
 /// A guardian that thaws with its node finds the lease expired and kills the node. A drill restarts it
@@ -241,9 +318,12 @@ fn a_node_killed_by_its_guardian_is_restarted() {
     let report = output.json();
     assert_drill_holds(&report);
     let timeline = report["runs"][0]["timeline"].as_array().unwrap();
-    let started = timeline
-        .iter()
-        .any(|entry| entry["what"].as_str().unwrap().starts_with("start of processes that had ended: node "));
+    let started = timeline.iter().any(|entry| {
+        entry["what"]
+            .as_str()
+            .unwrap()
+            .starts_with("start of processes that had ended: node ")
+    });
     assert!(started, "{timeline:#?}");
 }
 
@@ -271,30 +351,62 @@ fn scenario_errors_name_line_and_key() {
     let output = run(&[&["drill", "check", "--json"], &files[..]].concat());
     assert_eq!(output.code, 2, "{output:?}");
     let found = output.json();
-    assert_eq!((&found[0]["right"], &found[0]["name"]), (&true.into(), &"site-loss".into()));
     assert_eq!(
-        (&found[1]["errors"][0]["line"], &found[1]["errors"][0]["key"]),
+        (&found[0]["right"], &found[0]["name"]),
+        (&true.into(), &"site-loss".into())
+    );
+    assert_eq!(
+        (
+            &found[1]["errors"][0]["line"],
+            &found[1]["errors"][0]["key"]
+        ),
         (&7.into(), &"nodes_per_site".into())
     );
     assert_eq!(run(&["drill", "check", files[0]]).code, 0);
     // `drill run` reports the same errors before it starts any process.
-    let refused = run(&["drill", "run", files[1], "--no-lab", "--reports", folder.path().to_str().unwrap()]);
+    let refused = run(&[
+        "drill",
+        "run",
+        files[1],
+        "--no-lab",
+        "--reports",
+        folder.path().to_str().unwrap(),
+    ]);
     let lines: Vec<_> = refused.err.lines().collect();
-    assert!(lines[0].contains("wrong.toml:7:1") && lines[1].contains("wrong.toml:4:1"), "{refused:?}");
+    assert!(
+        lines[0].contains("wrong.toml:7:1") && lines[1].contains("wrong.toml:4:1"),
+        "{refused:?}"
+    );
     assert_eq!(refused.code, 2);
 }
 
 #[test]
 fn built_in_and_random_scenarios_can_be_printed() {
     let list = run(&["drill", "list", "--json"]).json();
-    let names: Vec<_> =
-        list.as_array().unwrap().iter().map(|entry| entry["name"].as_str().unwrap()).collect();
-    assert!(names.contains(&"site-loss") && names.len() > 30, "{names:?}");
+    let names: Vec<_> = list
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| entry["name"].as_str().unwrap())
+        .collect();
+    assert!(
+        names.contains(&"site-loss") && names.len() > 30,
+        "{names:?}"
+    );
     let schema = run(&["schema", "scenario"]).json();
     assert_eq!(schema["properties"]["version"]["const"], 1, "{schema:#}");
     let drawn = |seed: &str| {
-        let output =
-            run(&["drill", "random", "--seed", seed, "--minutes", "2", "--no-lab", "--embedded", "--print"]);
+        let output = run(&[
+            "drill",
+            "random",
+            "--seed",
+            seed,
+            "--minutes",
+            "2",
+            "--no-lab",
+            "--embedded",
+            "--print",
+        ]);
         assert_eq!(output.code, 0, "{output:?}");
         output.out
     };
@@ -306,7 +418,10 @@ fn built_in_and_random_scenarios_can_be_printed() {
     fs::write(&file, text).unwrap();
     assert_eq!(run(&["drill", "check", file.to_str().unwrap()]).code, 0);
     let refused = run(&["drill", "random", "--minutes", "999"]);
-    assert!(refused.code == 2 && refused.err.contains("use 1 to 45"), "{refused:?}");
+    assert!(
+        refused.code == 2 && refused.err.contains("use 1 to 45"),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -318,7 +433,12 @@ fn a_running_drill_excludes_others_and_can_be_aborted() {
     running.wait_for("kill -9");
     let second = reports.ask(&["run", "owner-killed", "--no-lab", "--embedded"]);
     let pid = format!("process {}", running.child.id());
-    second.assert_one_line(&["a drill runs already", "`patient`", &pid, "twinsite drill abort"]);
+    second.assert_one_line(&[
+        "a drill runs already",
+        "`patient`",
+        &pid,
+        "twinsite drill abort",
+    ]);
     let processes = descendants(running.child.id());
     assert!(processes.len() > 10, "{processes:?}");
 
@@ -337,7 +457,10 @@ fn a_running_drill_excludes_others_and_can_be_aborted() {
     assert_eq!(report["broken"], serde_json::json!([]), "{report:#}");
     assert_eq!(report["runs"][0]["aborted"], true);
     let timeline = report["runs"][0]["timeline"].as_array().unwrap();
-    assert!(timeline.iter().any(|entry| entry["what"] == "aborted"), "{report:#}");
+    assert!(
+        timeline.iter().any(|entry| entry["what"] == "aborted"),
+        "{report:#}"
+    );
     // The claim ended with the drill.
     reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
 }
@@ -346,8 +469,9 @@ fn a_running_drill_excludes_others_and_can_be_aborted() {
 fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
     let reports = Reports::new();
     let scenario = slow_scenario(reports.path(), "");
-    let interrupt =
-        |running: &DrillProcess| kill_process(Pid::from_child(&running.child), Signal::INT).unwrap();
+    let interrupt = |running: &DrillProcess| {
+        kill_process(Pid::from_child(&running.child), Signal::INT).unwrap()
+    };
     let mut running = reports.begin(&[scenario.to_str().unwrap(), "--no-lab", "--embedded"]);
     running.wait_for("kill -9");
     interrupt(&running);
@@ -395,13 +519,25 @@ mod alone {
             }
             run_command(command)
         };
-        without_root(&["host-cut"]).assert_one_line(&["`host-cut`", "needs root", "sudo", "--no-lab"]);
-        without_root(&["owner-killed", "--lab"]).assert_one_line(&["needs root", "sudo", "--no-lab"]);
+        without_root(&["host-cut"]).assert_one_line(&[
+            "`host-cut`",
+            "needs root",
+            "sudo",
+            "--no-lab",
+        ]);
+        without_root(&["owner-killed", "--lab"]).assert_one_line(&[
+            "needs root",
+            "sudo",
+            "--no-lab",
+        ]);
         let output = without_root(&["site-isolated", "--embedded", "--profile", "wan", "--json"]);
         assert_drill_holds(&output.json());
         assert_eq!(output.json()["origin"], "loopback", "{output:?}");
         assert!(
-            output.err.lines().any(|line| line.starts_with("on loopback addresses; as root,")),
+            output
+                .err
+                .lines()
+                .any(|line| line.starts_with("on loopback addresses; as root,")),
             "{output:?}"
         );
     }
@@ -421,12 +557,17 @@ mod alone {
         let mounts = || {
             let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
             let ours = |line: &&str| line.starts_with(&format!("twinsite-lab-{pid}-"));
-            mounts.lines().filter(ours).map(str::to_owned).collect::<Vec<_>>()
+            mounts
+                .lines()
+                .filter(ours)
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         };
         let folder = PathBuf::from(mounts()[0].split(' ').nth(1).unwrap());
         // The folder may be on a disk or in memory.
         let is_ours = |path: &&Path| {
-            path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"twinsite-"))
+            path.file_name()
+                .is_some_and(|name| name.as_encoded_bytes().starts_with(b"twinsite-"))
         };
         let folder = folder.ancestors().find(is_ours).unwrap().to_owned();
         kill_process(Pid::from_child(&running.child), Signal::KILL).unwrap();
@@ -440,8 +581,18 @@ mod alone {
         });
         gone("namespaces", || lab_namespaces(pid));
         gone("mounts", mounts);
-        gone("files", || if folder.exists() { vec![folder.display().to_string()] } else { Vec::new() });
-        assert_eq!(reports.history(), Vec::<Value>::new(), "no step is half done");
+        gone("files", || {
+            if folder.exists() {
+                vec![folder.display().to_string()]
+            } else {
+                Vec::new()
+            }
+        });
+        assert_eq!(
+            reports.history(),
+            Vec::<Value>::new(),
+            "no step is half done"
+        );
         // Its claim is now stale.
         reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
     }
@@ -452,7 +603,14 @@ mod alone {
             return;
         }
         let reports = Reports::new();
-        let output = reports.ask(&["run", "switchover", "--embedded", "--profile", "wan", "--json"]);
+        let output = reports.ask(&[
+            "run",
+            "switchover",
+            "--embedded",
+            "--profile",
+            "wan",
+            "--json",
+        ]);
         let report = output.json();
         assert_drill_holds(&report);
         assert_eq!(output.code == 0, report["verdict"] == "pass", "{output:?}");

@@ -22,7 +22,10 @@ fn an_address_moves_between_hosts() {
     assert_ne!(run["owner_before"], run["owner_after"], "{report:#}");
     // Every serving host was probed, and both owners answered in turn.
     let hosts = run["answering"]["hosts"].as_array().unwrap();
-    assert!(hosts.iter().all(|host| host["probes"].as_u64() > Some(100)), "{report:#}");
+    assert!(
+        hosts.iter().all(|host| host["probes"].as_u64() > Some(100)),
+        "{report:#}"
+    );
     for owner in [&run["owner_before"], &run["owner_after"]] {
         let owner = owner.as_str().unwrap().split(' ').next().unwrap();
         let host = hosts.iter().find(|host| host["node"] == owner).unwrap();
@@ -57,16 +60,33 @@ fn the_nft_program_is_not_needed() {
     let report = output.json();
     assert_drill_holds(&report);
     let run = &report["runs"][0];
-    assert!(run["owner_after"].is_string() && run["owner_before"] != run["owner_after"], "{report:#}");
+    assert!(
+        run["owner_after"].is_string() && run["owner_before"] != run["owner_after"],
+        "{report:#}"
+    );
 }
 
 /// Runs the comparison once, for one system and one cause.
 fn compared(system: &str, cause: &str) -> serde_json::Value {
-    let output = run(&["compare-failover", "--runs", "1", "--system", system, "--cause", cause]);
+    let output = run(&[
+        "compare-failover",
+        "--runs",
+        "1",
+        "--system",
+        system,
+        "--cause",
+        cause,
+    ]);
     assert_eq!(output.code, 0, "{output:?}");
     let comparison = output.json();
-    let [cell] = &comparison["cells"].as_array().unwrap()[..] else { panic!("{comparison:#}") };
-    assert_eq!(cell["trials"].as_array().unwrap().len(), 1, "{comparison:#}");
+    let [cell] = &comparison["cells"].as_array().unwrap()[..] else {
+        panic!("{comparison:#}")
+    };
+    assert_eq!(
+        cell["trials"].as_array().unwrap().len(),
+        1,
+        "{comparison:#}"
+    );
     cell.clone()
 }
 
@@ -80,14 +100,24 @@ fn the_comparison_detects_two_answering_hosts() {
     let moved = compared("twinsite-wan", "planned");
     assert_eq!(moved["two_hosts_ms"]["max"], 0, "{moved:#}");
     assert!(moved["failed_requests"] == 0 || !is_strict(), "{moved:#}");
-    assert_ne!(moved["trials"][0]["after"][0], moved["trials"][0]["before"], "{moved:#}");
+    assert_ne!(
+        moved["trials"][0]["after"][0], moved["trials"][0]["before"],
+        "{moved:#}"
+    );
     if require("keepalived").is_none() {
         return;
     }
     let killed = compared("keepalived-100ms", "killed");
     // The overlap lasts from the takeover until the repair, in a fault of six seconds.
-    assert!(killed["two_hosts_ms"]["max"].as_u64() > Some(1_000), "{killed:#}");
-    assert_eq!(killed["trials"][0]["after"].as_array().unwrap().len(), 2, "{killed:#}");
+    assert!(
+        killed["two_hosts_ms"]["max"].as_u64() > Some(1_000),
+        "{killed:#}"
+    );
+    assert_eq!(
+        killed["trials"][0]["after"].as_array().unwrap().len(),
+        2,
+        "{killed:#}"
+    );
 }
 
 /// This test looks for leftovers, which any other lab would remove.
@@ -101,12 +131,20 @@ mod alone {
             return;
         }
         let mut first = Command::new(program());
-        first.args(["demo", "--lab", "--embedded"]).stdout(Stdio::null()).stderr(Stdio::null());
+        first
+            .args(["demo", "--lab", "--embedded"])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         let mut first = first.spawn().unwrap();
-        wait_until("all namespaces", SOON, || lab_namespaces(first.id()).len() >= 12);
+        wait_until("all namespaces", SOON, || {
+            lab_namespaces(first.id()).len() >= 12
+        });
         kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
         first.wait().unwrap();
-        assert!(!lab_namespaces(first.id()).is_empty(), "no process was there to remove them");
+        assert!(
+            !lab_namespaces(first.id()).is_empty(),
+            "no process was there to remove them"
+        );
         run_drill("owner-killed", &["--lab", "--embedded"]);
         assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
         let names = fs::read_dir("/run/netns")
@@ -114,10 +152,15 @@ mod alone {
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         // Labs of live processes belong to other tests.
         let is_left = |name: &String| {
-            let pid =
-                name.strip_prefix("twinsite-lab-").and_then(|rest| rest.split('-').next()?.parse().ok());
+            let pid = name
+                .strip_prefix("twinsite-lab-")
+                .and_then(|rest| rest.split('-').next()?.parse().ok());
             pid.is_some_and(|pid| ProcessIdentity::of(pid).is_none())
         };
-        assert_eq!(names.filter(is_left).collect::<Vec<_>>(), Vec::<String>::new(), "and no file of its own");
+        assert_eq!(
+            names.filter(is_left).collect::<Vec<_>>(),
+            Vec::<String>::new(),
+            "and no file of its own"
+        );
     }
 }

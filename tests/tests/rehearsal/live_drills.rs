@@ -39,8 +39,9 @@ async fn start() -> TestCluster {
 fn is_well(status: &Value) -> bool {
     let heard = |node: &Value| node["heard"] == true;
     let healthy = |upstream: &Value| upstream["verdict"] == "healthy";
-    let all =
-        |list: &Value, is: &dyn Fn(&Value) -> bool| list.as_array().is_some_and(|list| list.iter().all(is));
+    let all = |list: &Value, is: &dyn Fn(&Value) -> bool| {
+        list.as_array().is_some_and(|list| list.iter().all(is))
+    };
     all(&status["nodes"], &heard)
         && all(&status["upstreams"], &healthy)
         && status["floating_ips"][0]["moving"].is_null()
@@ -52,9 +53,16 @@ fn run(lab: &TestCluster, arguments: &[&str]) -> CommandOutput {
     let deadline = Instant::now() + SOON;
     loop {
         let output = lab.ask(&[&["drill", "run", "--live"], arguments].concat());
-        let for_a_moment = ["has alarms", "the leader is new", "is moving an address", "not heard:"];
+        let for_a_moment = [
+            "has alarms",
+            "the leader is new",
+            "is moving an address",
+            "not heard:",
+        ];
         if output.code == 0
-            || !for_a_moment.iter().any(|why| output.err.contains(why) || output.out.contains(why))
+            || !for_a_moment
+                .iter()
+                .any(|why| output.err.contains(why) || output.out.contains(why))
             || Instant::now() > deadline
         {
             return output;
@@ -67,8 +75,15 @@ fn run(lab: &TestCluster, arguments: &[&str]) -> CommandOutput {
 fn watch(lab: &TestCluster, file: &str, on: &str) -> Child {
     let client = lab.cluster.directory().join("client.toml");
     let mut command = Command::new(program());
-    command.args(["drill", "run", "--live", file, "--on", on, "--client"]).arg(client);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    command
+        .args(["drill", "run", "--live", file, "--on", on, "--client"])
+        .arg(client);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap()
 }
 
 fn history(lab: &TestCluster) -> Vec<Value> {
@@ -89,7 +104,13 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
 
     let plan = run(&lab, &[&file, "--plan"]);
     assert_eq!(plan.code, 0, "{plan:?}");
-    for part in ["nothing is done", "switchover to", "cluster-allows", "way-back", "outage"] {
+    for part in [
+        "nothing is done",
+        "switchover to",
+        "cluster-allows",
+        "way-back",
+        "outage",
+    ] {
         assert!(plan.out.contains(part), "{part:?} is not in {}", plan.out);
     }
     assert_eq!(history(&lab), Vec::<Value>::new(), "a plan is no drill");
@@ -102,10 +123,27 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
         (&"passed".into(), &"live".into()),
         "{drill:#}"
     );
-    assert!(drill["by"].as_str().is_some_and(|by| by.starts_with("admin demo from 1")), "{drill:#}");
-    assert_eq!(owner_now(&lab)[..3], before[..3], "the owner's site is what it was");
+    assert!(
+        drill["by"]
+            .as_str()
+            .is_some_and(|by| by.starts_with("admin demo from 1")),
+        "{drill:#}"
+    );
+    assert_eq!(
+        owner_now(&lab)[..3],
+        before[..3],
+        "the owner's site is what it was"
+    );
     let moves = lab.ask(&["events", "--json"]).json();
-    assert_eq!(moves.as_array().unwrap().iter().filter(|one| one["kind"] == "switchover").count(), 2);
+    assert_eq!(
+        moves
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|one| one["kind"] == "switchover")
+            .count(),
+        2
+    );
 
     // Every node has the drill in its local state.
     let client = lab.client(&lab.cluster.layout().nodes);
@@ -113,8 +151,13 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
     loop {
         let known = client.local_states().await;
         let all = known.iter().all(|(_, answer)| {
-            let state = answer.as_ref().ok().and_then(|answer| answer.state.as_ref());
-            state.and_then(|state| state.last_drill.as_ref()).is_some_and(|last| drill["id"] == last.id)
+            let state = answer
+                .as_ref()
+                .ok()
+                .and_then(|answer| answer.state.as_ref());
+            state
+                .and_then(|state| state.last_drill.as_ref())
+                .is_some_and(|last| drill["id"] == last.id)
         });
         if all {
             break;
@@ -124,12 +167,23 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
     }
     let report = lab.ask(&["drill", "report", &drill["id"].to_string(), "--live"]);
     assert_eq!(report.code, 0, "{report:?}");
-    assert!(report.out.contains("there-and-back") && report.out.contains("http_gap"), "{}", report.out);
-    lab.ask(&["drill", "report", "1", "--live"]).assert_one_line(&["drill 1 is not remembered"]);
-    lab.ask(&["drill", "abort", "--live"]).assert_one_line(&["no drill runs"]);
+    assert!(
+        report.out.contains("there-and-back") && report.out.contains("http_gap"),
+        "{}",
+        report.out
+    );
+    lab.ask(&["drill", "report", "1", "--live"])
+        .assert_one_line(&["drill 1 is not remembered"]);
+    lab.ask(&["drill", "abort", "--live"])
+        .assert_one_line(&["no drill runs"]);
 
     // The setup guide names this built-in drill.
-    assert!(run(&lab, &["switchover-and-back", "--plan"]).assert_success().out.contains("outage"));
+    assert!(
+        run(&lab, &["switchover-and-back", "--plan"])
+            .assert_success()
+            .out
+            .contains("outage")
+    );
     lab.stop().await;
 }
 
@@ -148,21 +202,33 @@ async fn unsafe_live_drills_are_refused_in_one_line() {
     let agreed = client.state().await.unwrap().state.unwrap().spec_json;
     let agreed: ClusterSpec = from_json(agreed.as_bytes()).unwrap();
     let file = scenario(&lab, "there-and-back", &format!("{THERE}{BACK}{WIDE}"));
-    let always =
-        BlockedWindow { days: Vec::new(), from: "00:00".parse().unwrap(), to: "24:00".parse().unwrap() };
+    let always = BlockedWindow {
+        days: Vec::new(),
+        from: "00:00".parse().unwrap(),
+        to: "24:00".parse().unwrap(),
+    };
     let mut blocked = agreed.clone();
     blocked.drills.blocked.push(always);
     let mut forbidden = agreed.clone();
     forbidden.drills.allowed = false;
     for (spec, why) in [(blocked, "drills.blocked"), (forbidden, "drills.allowed")] {
-        client.apply_spec(String::from_utf8(to_json(&spec)).unwrap(), None).await.unwrap();
+        client
+            .apply_spec(String::from_utf8(to_json(&spec)).unwrap(), None)
+            .await
+            .unwrap();
         run(&lab, &[&file]).assert_one_line(&[why]);
         let plan = run(&lab, &[&file, "--plan"]);
         assert_eq!(plan.code, 1, "{plan:?}");
         assert!(plan.out.contains("FAILS"), "{}", plan.out);
     }
-    client.apply_spec(String::from_utf8(to_json(&agreed)).unwrap(), None).await.unwrap();
-    assert_eq!(lab.ask(&["pause", "--for", "5m", "--reason", "work"]).code, 0);
+    client
+        .apply_spec(String::from_utf8(to_json(&agreed)).unwrap(), None)
+        .await
+        .unwrap();
+    assert_eq!(
+        lab.ask(&["pause", "--for", "5m", "--reason", "work"]).code,
+        0
+    );
     run(&lab, &[&file]).assert_one_line(&["paused by admin demo"]);
     assert_eq!(lab.ask(&["resume"]).code, 0);
     assert_eq!(history(&lab), Vec::<Value>::new(), "no step was begun");
@@ -172,8 +238,16 @@ async fn unsafe_live_drills_are_refused_in_one_line() {
     let impossible = WIDE.replace("10s", "1ms");
     let file = scenario(&lab, "impossible", &format!("{THERE}{STAY}{impossible}"));
     let output = run(&lab, &[&file, "--json"]);
-    assert_eq!((output.code, &output.json()["outcome"]), (1, &"aborted".into()), "{output:?}");
-    assert!(output.out.contains("limits.http_gap is 1 ms"), "{}", output.out);
+    assert_eq!(
+        (output.code, &output.json()["outcome"]),
+        (1, &"aborted".into()),
+        "{output:?}"
+    );
+    assert!(
+        output.out.contains("limits.http_gap is 1 ms"),
+        "{}",
+        output.out
+    );
     assert_eq!(owner_now(&lab)[..3], before[..3]);
     lab.stop().await;
 }
@@ -183,8 +257,9 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
     let mut lab = start().await;
     let file = scenario(&lab, "stay", &format!("{THERE}{STAY}{WIDE}"));
     let home = owner_now(&lab)[..3].to_owned();
-    let away =
-        |status: &Value| owner(status).is_some_and(|owner| owner[..3] != home) && status["drill"].is_object();
+    let away = |status: &Value| {
+        owner(status).is_some_and(|owner| owner[..3] != home) && status["drill"].is_object()
+    };
 
     let (output, reason) = std::thread::scope(|scope| {
         let drill = scope.spawn(|| run(&lab, &[&file, "--json"]));
@@ -192,10 +267,15 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
         let status = lab.ask(&["status"]);
         assert!(status.out.contains("(stay) runs on"), "{}", status.out);
         run(&lab, &[&file]).assert_one_line(&["runs already"]);
-        lab.ask(&["drill", "abort", "--live", "--reason", "a big meeting"]).assert_success();
+        lab.ask(&["drill", "abort", "--live", "--reason", "a big meeting"])
+            .assert_success();
         (drill.join().unwrap(), "a big meeting")
     });
-    assert_eq!((output.code, &output.json()["outcome"]), (1, &"aborted".into()), "{output:?}");
+    assert_eq!(
+        (output.code, &output.json()["outcome"]),
+        (1, &"aborted".into()),
+        "{output:?}"
+    );
     assert!(output.out.contains(reason), "{}", output.out);
     assert_eq!(owner_now(&lab)[..3], home);
     lab.wait("all is well", SOON, is_well);
@@ -204,12 +284,21 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
     let witness = NodeName::new("wit-1").unwrap();
     let mut watching = watch(&lab, &file, "wit-1");
     lab.wait("the address is at the other site", SOON, away);
-    lab.cluster.kill_all(&[TestCluster::node(&witness)]).await.unwrap();
+    lab.cluster
+        .kill_all(&[TestCluster::node(&witness)])
+        .await
+        .unwrap();
     let ended = watching.wait().unwrap();
-    assert_eq!(ended.code(), Some(4), "a follower learns that the runner is gone");
+    assert_eq!(
+        ended.code(),
+        Some(4),
+        "a follower learns that the runner is gone"
+    );
     let unheard = |status: &Value| {
         let nodes = status["nodes"].as_array().unwrap();
-        nodes.iter().any(|node| node["name"] == "wit-1" && node["heard"] == false)
+        nodes
+            .iter()
+            .any(|node| node["name"] == "wit-1" && node["heard"] == false)
     };
     let status = lab.wait("the witness is missed", SOON, unheard);
     assert_eq!(status["drill"]["outcome"], "running", "{status:#}");
@@ -218,8 +307,17 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
     assert_eq!(stop.code, 0, "{stop:?}");
     assert_eq!(history(&lab).last().unwrap()["outcome"], "abandoned");
     assert!(lab.ask(&["status"]).out.contains("was abandoned"));
-    lab.cluster.start_process(&TestCluster::node(&witness)).unwrap();
-    let status = lab.wait("all is well, and the address is served where it was left", SOON, is_well);
-    assert!(owner(&status).is_some_and(|owner| owner[..3] != home), "{status:#}");
+    lab.cluster
+        .start_process(&TestCluster::node(&witness))
+        .unwrap();
+    let status = lab.wait(
+        "all is well, and the address is served where it was left",
+        SOON,
+        is_well,
+    );
+    assert!(
+        owner(&status).is_some_and(|owner| owner[..3] != home),
+        "{status:#}"
+    );
     lab.stop().await;
 }

@@ -34,13 +34,21 @@ fn lab_status(lab: &Lab) -> Value {
 
 /// The processes that the status of the lab lists.
 fn process_ids(lab: &Lab) -> Vec<ProcessIdentity> {
-    processes(&lab_status(lab)).iter().map(|process| incarnation(&process["pid"])).collect()
+    processes(&lab_status(lab))
+        .iter()
+        .map(|process| incarnation(&process["pid"]))
+        .collect()
 }
 
 #[track_caller]
 fn assert_whole(lab: &Lab) {
     let status = lab_status(lab);
-    assert!(processes(&status).iter().all(|process| process["state"] == "running"), "{status:#}");
+    assert!(
+        processes(&status)
+            .iter()
+            .all(|process| process["state"] == "running"),
+        "{status:#}"
+    );
     lab.ask(&["status"]).assert_success();
 }
 
@@ -50,33 +58,48 @@ fn incarnation(pid: &Value) -> ProcessIdentity {
 
 fn processes(status: &Value) -> Vec<&Value> {
     let hosts = status["hosts"].as_array().unwrap().iter();
-    hosts.flat_map(|host| host["processes"].as_array().unwrap()).collect()
+    hosts
+        .flat_map(|host| host["processes"].as_array().unwrap())
+        .collect()
 }
 
 fn process<'a>(status: &'a Value, name: &str) -> &'a Value {
-    processes(status).into_iter().find(|process| process["name"] == name).unwrap()
+    processes(status)
+        .into_iter()
+        .find(|process| process["name"] == name)
+        .unwrap()
 }
 
 /// Returns the hosts that have the floating IP, with their kernel state.
 fn holders(status: &Value) -> Vec<(&str, &Value)> {
     let hosts = status["hosts"].as_array().unwrap().iter();
     let holders = hosts.filter(|host| host["floating"]["present"] == true);
-    holders.map(|host| (host["name"].as_str().unwrap(), &host["floating"])).collect()
+    holders
+        .map(|host| (host["name"].as_str().unwrap(), &host["floating"]))
+        .collect()
 }
 
 fn link<'a>(status: &'a Value, from: &str, to: &str) -> &'a Value {
     let mut links = status["links"].as_array().unwrap().iter();
-    links.find(|link| link["from"] == from && link["to"] == to).unwrap()
+    links
+        .find(|link| link["from"] == from && link["to"] == to)
+        .unwrap()
 }
 
 /// Asserts that no process, namespace or file of a lab remains.
 #[track_caller]
 fn assert_gone(name: &str, pid: u32, lived: &[ProcessIdentity]) {
     assert_eq!(lab_namespaces(pid), Vec::<String>::new());
-    let alive: Vec<_> = lived.iter().filter(|incarnation| incarnation.is_alive()).collect();
+    let alive: Vec<_> = lived
+        .iter()
+        .filter(|incarnation| incarnation.is_alive())
+        .collect();
     assert!(alive.is_empty(), "{alive:?}");
     assert_eq!(ProcessState::of(pid), ProcessState::Gone);
-    for path in [Path::new(ROOT).join(name), Path::new(ROOT).join(format!("{name}.log"))] {
+    for path in [
+        Path::new(ROOT).join(name),
+        Path::new(ROOT).join(format!("{name}.log")),
+    ] {
         assert!(!path.exists(), "{}", path.display());
     }
 }
@@ -89,20 +112,41 @@ fn a_lab_is_created_inspected_entered_broken_and_removed() {
     let lab = Lab::up("whole", &[], &[]);
     let (name, pid) = (lab.name.clone(), supervisor_pid(&lab));
     let status = lab_status(&lab);
-    assert_eq!((&status["state"], &status["pid"]), (&Value::from("up"), &lab.up["pid"]));
+    assert_eq!(
+        (&status["state"], &status["pid"]),
+        (&Value::from("up"), &lab.up["pid"])
+    );
     assert_whole(&lab);
     // Two proxies, a guardian for each node, three instances at either site, and the witness.
     assert_eq!(processes(&status).len(), 2 * (2 * 2 + 3) + 2);
-    assert_eq!(lab_namespaces(pid).len(), 2 * (2 + 3) + 1 + 2, "redis and the clients have one each too");
-    assert!(status["links"].as_array().unwrap().iter().all(|link| link["cut"] == false));
+    assert_eq!(
+        lab_namespaces(pid).len(),
+        2 * (2 + 3) + 1 + 2,
+        "redis and the clients have one each too"
+    );
+    assert!(
+        status["links"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|link| link["cut"] == false)
+    );
     assert_eq!(lab.ask(&["status", "--json"]).json()["cluster"], *name);
     let text = lab.done("status", &[]);
-    for part in
-        ["gra-1/guardian", "running", "whole", &format!("twinsite-lab-{pid}-gra-1"), "light, listening"]
-    {
+    for part in [
+        "gra-1/guardian",
+        "running",
+        "whole",
+        &format!("twinsite-lab-{pid}-gra-1"),
+        "light, listening",
+    ] {
         assert!(text.contains(part), "{part}: {text}");
     }
-    run(&["lab", "up", "--embedded", "--name", &name]).assert_one_line(&[&name, "is up already", "--name"]);
+    run(&["lab", "up", "--embedded", "--name", &name]).assert_one_line(&[
+        &name,
+        "is up already",
+        "--name",
+    ]);
     assert_whole(&lab);
 
     it_is_entered(&lab);
@@ -114,23 +158,41 @@ fn a_lab_is_created_inspected_entered_broken_and_removed() {
     let lived = process_ids(&lab);
     // A shell that a user has left open in the lab.
     let mut shell = Command::new(program());
-    shell.args(["lab", "shell", "--name", &name, "sbg-1", "--", "sleep", "1000"]);
+    shell.args([
+        "lab", "shell", "--name", &name, "sbg-1", "--", "sleep", "1000",
+    ]);
     let mut shell = shell.stdin(Stdio::null()).spawn().unwrap();
     let namespace = fs::metadata(format!("/run/netns/twinsite-lab-{pid}-sbg-1")).unwrap();
     let place = PathBuf::from(format!("/proc/{}/ns/net", shell.id()));
     let same = |one: &fs::Metadata| {
         std::os::unix::fs::MetadataExt::ino(one) == std::os::unix::fs::MetadataExt::ino(&namespace)
     };
-    wait_until("the shell is there", SOON, || fs::metadata(&place).is_ok_and(|here| same(&here)));
-    let inside =
-        lab.control("shell", &["clients", "--", program().to_str().unwrap(), "lab", "down", "--name", &name]);
+    wait_until("the shell is there", SOON, || {
+        fs::metadata(&place).is_ok_and(|here| same(&here))
+    });
+    let inside = lab.control(
+        "shell",
+        &[
+            "clients",
+            "--",
+            program().to_str().unwrap(),
+            "lab",
+            "down",
+            "--name",
+            &name,
+        ],
+    );
     inside.assert_one_line(&["within the lab", "leave the shell first"]);
 
     assert!(lab.done("down", &[]).contains("is down"));
     assert_gone(&name, pid, &lived);
     assert!(!shell.wait().unwrap().success(), "the shell ended with it");
-    assert!(lab.done("down", &[]).contains("no lab called"), "and once more");
-    lab.control("status", &[]).assert_one_line(&[&name, "there is no lab"]);
+    assert!(
+        lab.done("down", &[]).contains("no lab called"),
+        "and once more"
+    );
+    lab.control("status", &[])
+        .assert_one_line(&[&name, "there is no lab"]);
     assert_eq!(lab.control("status", &[]).code, 4);
     let client = lab.up["client_file"].as_str().unwrap();
     assert_ne!(run(&["status", "--client", client]).code, 0);
@@ -149,41 +211,84 @@ fn files_are_applied(lab: &Lab) {
         fs::write(&path, spec::to_toml(&spec).unwrap()).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let applied = ask(&["apply", &file("colleague.toml", |spec| spec.health.rise += 1)]);
-    assert!(applied.code == 0 && !applied.err.contains("undoes"), "{applied:?}");
+    let applied = ask(&[
+        "apply",
+        &file("colleague.toml", |spec| spec.health.rise += 1),
+    ]);
+    assert!(
+        applied.code == 0 && !applied.err.contains("undoes"),
+        "{applied:?}"
+    );
 
     let old = file("old.toml", |_| ());
     let dry = ask(&["apply", &old, "--dry-run", "--json"]);
     let seen = dry.json();
     assert_eq!((dry.code, &seen["refusal"]), (0, &Value::Null), "{dry:?}");
-    assert_eq!(seen["reverts"][0]["keys"], serde_json::json!(["health.rise"]), "{seen:#}");
+    assert_eq!(
+        seen["reverts"][0]["keys"],
+        serde_json::json!(["health.rise"]),
+        "{seen:#}"
+    );
     let applied = ask(&["apply", &old]);
-    assert!(applied.code == 0 && applied.err.contains("undoes what"), "scripts go on: {applied:?}");
+    assert!(
+        applied.code == 0 && applied.err.contains("undoes what"),
+        "scripts go on: {applied:?}"
+    );
 
-    let refused = ask(&["apply", &file("short.toml", |spec| drop(spec.nodes.pop())), "--dry-run"]);
-    assert!(refused.code == 1 && refused.err.contains("would refuse"), "{refused:?}");
-    assert_eq!(ask(&["apply", &old]).out.trim(), "nothing changes: this is what the cluster has agreed on");
+    let refused = ask(&[
+        "apply",
+        &file("short.toml", |spec| drop(spec.nodes.pop())),
+        "--dry-run",
+    ]);
+    assert!(
+        refused.code == 1 && refused.err.contains("would refuse"),
+        "{refused:?}"
+    );
+    assert_eq!(
+        ask(&["apply", &old]).out.trim(),
+        "nothing changes: this is what the cluster has agreed on"
+    );
 }
 
 fn it_is_entered(lab: &Lab) {
     let there = |host: &str, script: &str| lab.control("shell", &[host, "--", "sh", "-c", script]);
-    let output =
-        there("sbg-2", "ip -oneline -4 address show eth0; echo $TWINSITE_LAB $TWINSITE_LAB_HOST; exit 7");
+    let output = there(
+        "sbg-2",
+        "ip -oneline -4 address show eth0; echo $TWINSITE_LAB $TWINSITE_LAB_HOST; exit 7",
+    );
     assert_eq!(output.code, 7, "{output:?}");
     assert!(
         output.out.contains("10.88.2.2/17") && output.out.contains(&format!("{} sbg-2", lab.name)),
         "{output:?}"
     );
     let output = there("clients", "twinsite status --json");
-    assert_eq!((output.code, &output.json()["cluster"]), (0, &Value::from(lab.name.as_str())), "{output:?}");
+    assert_eq!(
+        (output.code, &output.json()["cluster"]),
+        (0, &Value::from(lab.name.as_str())),
+        "{output:?}"
+    );
     let mut shell = Command::new(program());
-    shell.args(["lab", "shell", "--name", &lab.name, "redis"]).env("SHELL", "/bin/sh");
-    let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    shell.stdin.take().unwrap().write_all(b"echo \"$PS1\"; exit 3\n").unwrap();
+    shell
+        .args(["lab", "shell", "--name", &lab.name, "redis"])
+        .env("SHELL", "/bin/sh");
+    let mut shell = shell
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    shell
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(b"echo \"$PS1\"; exit 3\n")
+        .unwrap();
     let output = shell.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(3));
     let prompt = String::from_utf8(output.stdout).unwrap();
-    assert!(prompt.contains(&format!("({} redis)", lab.name)), "{prompt}");
+    assert!(
+        prompt.contains(&format!("({} redis)", lab.name)),
+        "{prompt}"
+    );
     there("nowhere", "true").assert_one_line(&["no host `nowhere`", "gra-1", "clients"]);
 }
 
@@ -193,18 +298,26 @@ fn its_processes_are_broken(lab: &Lab) {
     assert_eq!(state("gra-meet-1"), "frozen");
     lab.done("thaw", &["gra-meet-1"]);
     assert_eq!(state("gra-meet-1"), "running");
-    lab.control("kill", &["gra-meet-9"]).assert_one_line(&["no process `gra-meet-9`", "gra-1/guardian"]);
+    lab.control("kill", &["gra-meet-9"])
+        .assert_one_line(&["no process `gra-meet-9`", "gra-1/guardian"]);
 
     let before = lab_status(lab);
-    let [(owner, holding)] = holders(&before)[..] else { panic!("{before:#}") };
-    assert_eq!((&holding["gate"], &holding["listening"]), (&Value::from("light"), &Value::from(true)));
+    let [(owner, holding)] = holders(&before)[..] else {
+        panic!("{before:#}")
+    };
+    assert_eq!(
+        (&holding["gate"], &holding["listening"]),
+        (&Value::from("light"), &Value::from(true))
+    );
     lab.done("kill", &[owner]);
     assert_eq!(state(owner), "gone");
-    lab.control("freeze", &[owner]).assert_one_line(&["does not run", "lab start"]);
+    lab.control("freeze", &[owner])
+        .assert_one_line(&["does not run", "lab start"]);
     wait_until("another host has the address", SOON, || {
         let now = lab_status(lab);
         let now = holders(&now);
-        now.iter().any(|(name, holding)| *name != owner && holding["gate"] == "light")
+        now.iter()
+            .any(|(name, holding)| *name != owner && holding["gate"] == "light")
     });
     lab.done("start", &[owner]);
     lab.wait("it is back", |status| is_reporting(status, owner));
@@ -212,7 +325,12 @@ fn its_processes_are_broken(lab: &Lab) {
 }
 
 fn its_links_are_changed(lab: &Lab) {
-    lab.done("link", &["gra", "sbg", "--delay", "15ms", "--loss", "1", "--rate", "1000000"]);
+    lab.done(
+        "link",
+        &[
+            "gra", "sbg", "--delay", "15ms", "--loss", "1", "--rate", "1000000",
+        ],
+    );
     lab.done("link", &["gra", "sbg", "--jitter", "2ms"]);
     let status = lab_status(lab);
     let changed = link(&status, "gra", "sbg");
@@ -225,27 +343,44 @@ fn its_links_are_changed(lab: &Lab) {
     for (key, value) in wanted {
         assert_eq!(changed[key], value, "{changed:#}");
     }
-    assert_eq!(link(&status, "sbg", "gra")["delay"], "0s", "the other direction is as it was");
+    assert_eq!(
+        link(&status, "sbg", "gra")["delay"],
+        "0s",
+        "the other direction is as it was"
+    );
     lab.done("link", &["gra", "sbg", "--heal"]);
     assert_eq!(link(&lab_status(lab), "gra", "sbg")["rate"], Value::Null);
 
-    lab.wait("the witness reports", |status| is_reporting(status, "wit-1"));
+    lab.wait("the witness reports", |status| {
+        is_reporting(status, "wit-1")
+    });
     for site in ["gra", "sbg"] {
         lab.done("link", &["wit", site, "--cut"]);
     }
-    lab.wait("the witness does not report", |status| !is_reporting(status, "wit-1"));
+    lab.wait("the witness does not report", |status| {
+        !is_reporting(status, "wit-1")
+    });
     assert_eq!(link(&lab_status(lab), "wit", "gra")["cut"], true);
     lab.done("link", &["--heal", "--all"]);
-    lab.wait("the witness reports again", |status| is_reporting(status, "wit-1"));
+    lab.wait("the witness reports again", |status| {
+        is_reporting(status, "wit-1")
+    });
 
     assert!(lab.done("cut", &["wit-1"]).contains("wit-1: cut off"));
-    lab.wait("the witness's host is cut off", |status| !is_reporting(status, "wit-1"));
+    lab.wait("the witness's host is cut off", |status| {
+        !is_reporting(status, "wit-1")
+    });
     assert!(lab.done("status", &[]).contains("CUT OFF"));
-    assert!(lab.done("cut", &["wit-1", "--fault", "no-carrier"]).contains("wit-1: no-carrier"));
+    assert!(
+        lab.done("cut", &["wit-1", "--fault", "no-carrier"])
+            .contains("wit-1: no-carrier")
+    );
     assert!(lab.done("status", &[]).contains("CUT OFF no-carrier"));
     lab.done("cut", &["wit-1", "--heal"]);
     assert!(!lab.done("status", &[]).contains("no-carrier"));
-    lab.wait("the witness is on the network again", |status| is_reporting(status, "wit-1"));
+    lab.wait("the witness is on the network again", |status| {
+        is_reporting(status, "wit-1")
+    });
     let hosts = lab_status(lab)["hosts"].as_array().unwrap().clone();
     assert!(hosts.iter().all(|host| host["cut"] == false), "{hosts:#?}");
     lab.control("cut", &["clients"]).assert_one_line(&[
@@ -254,8 +389,10 @@ fn its_links_are_changed(lab: &Lab) {
         "redis",
     ]);
 
-    lab.control("link", &["gra", "mars", "--cut"]).assert_one_line(&["no link gra -> mars", "gra, sbg, wit"]);
-    lab.control("link", &["gra", "sbg", "--delay", "2m"]).assert_one_line(&["delay", "1m"]);
+    lab.control("link", &["gra", "mars", "--cut"])
+        .assert_one_line(&["no link gra -> mars", "gra, sbg, wit"]);
+    lab.control("link", &["gra", "sbg", "--delay", "2m"])
+        .assert_one_line(&["delay", "1m"]);
     let wrong: [&[&str]; 5] = [
         &["gra", "sbg"],
         &["gra", "sbg", "--loss", "101"],
@@ -271,7 +408,10 @@ fn its_links_are_changed(lab: &Lab) {
 
 fn invalid_control_requests_are_refused(lab: &Lab) {
     let control = Path::new(ROOT).join(&lab.name).join("control");
-    assert_eq!(fs::metadata(&control).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&control).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let long = vec![b'{'; 1_000_000];
     let nonsense: [&[u8]; 5] = [
         b"\n",
@@ -301,8 +441,13 @@ fn a_failed_start_is_cleaned_up() {
     }
     let name = Lab::name("stopped");
     let mut up = Command::new(program());
-    up.args(["lab", "up", "--embedded", "--name", &name]).stdin(Stdio::null());
-    let mut up = up.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    up.args(["lab", "up", "--embedded", "--name", &name])
+        .stdin(Stdio::null());
+    let mut up = up
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut words = BufReader::new(up.stderr.take().unwrap());
     let mut progress = String::new();
     while !progress.contains("meeting instances") {
@@ -331,7 +476,10 @@ fn a_failed_start_is_cleaned_up() {
     for part in ["redis ended (exit status: 3)", "no memory for this"] {
         assert!(output.err.contains(part), "{part}: {output:?}");
     }
-    assert!(!Path::new(ROOT).join(&name).exists() && !Path::new(ROOT).join(format!("{name}.log")).exists());
+    assert!(
+        !Path::new(ROOT).join(&name).exists()
+            && !Path::new(ROOT).join(format!("{name}.log")).exists()
+    );
 }
 
 #[test]
@@ -345,12 +493,21 @@ fn two_labs_and_a_demo_do_not_touch_each_other() {
     assert_eq!(link(&lab_status(&one), "gra", "sbg")["delay"], "10ms");
     assert_eq!(link(&lab_status(&two), "gra", "sbg")["delay"], "0s");
     let mut demo = Command::new(program());
-    demo.args(["demo", "--lab", "--embedded", "--profile", "wan"]).stdin(Stdio::null());
-    let mut demo = demo.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    demo.args(["demo", "--lab", "--embedded", "--profile", "wan"])
+        .stdin(Stdio::null());
+    let mut demo = demo
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     let mut introduction = String::new();
     let mut out = BufReader::new(demo.stdout.take().unwrap());
     while !introduction.contains("Ctrl-C ends everything") {
-        assert_ne!(out.read_line(&mut introduction).unwrap(), 0, "{introduction}");
+        assert_ne!(
+            out.read_line(&mut introduction).unwrap(),
+            0,
+            "{introduction}"
+        );
     }
     for lab in [&one, &two] {
         assert_whole(lab);
@@ -403,20 +560,35 @@ mod alone {
         if !lab_is_possible() {
             return;
         }
-        let lab = Lab::up("killed", &["--nodes-per-site", "1", "--instances-per-site", "1"], &[]);
+        let lab = Lab::up(
+            "killed",
+            &["--nodes-per-site", "1", "--instances-per-site", "1"],
+            &[],
+        );
         let (name, pid, lived) = (lab.name.clone(), supervisor_pid(&lab), process_ids(&lab));
-        kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::KILL).unwrap();
+        kill_process(
+            Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(),
+            Signal::KILL,
+        )
+        .unwrap();
         wait_until("all its processes have ended with it", SOON, || {
             lived.iter().all(|incarnation| !incarnation.is_alive())
         });
-        assert!(!lab_namespaces(pid).is_empty(), "no process was there to remove them");
+        assert!(
+            !lab_namespaces(pid).is_empty(),
+            "no process was there to remove them"
+        );
         let output = lab.control("status", &[]);
         output.assert_one_line(&[&name, "is gone", "lab down"]);
         assert_eq!(output.code, 4);
         assert!(output.out.contains("NO SUPERVISOR"), "{output:?}");
         let output = lab.control("status", &["--json"]);
-        assert_eq!((&output.json()["state"], output.code), (&Value::from("killed"), 4));
-        lab.control("shell", &["gra-1", "--", "true"]).assert_one_line(&["is gone", "lab down"]);
+        assert_eq!(
+            (&output.json()["state"], output.code),
+            (&Value::from("killed"), 4)
+        );
+        lab.control("shell", &["gra-1", "--", "true"])
+            .assert_one_line(&["is gone", "lab down"]);
 
         assert!(lab.done("down", &[]).contains("the leftovers"));
         assert_gone(&name, pid, &lived);

@@ -6,7 +6,10 @@ use twinsite_tests::{lab_is_possible, require, run_drill};
 fn run(name: &str) {
     let file = format!("{}/../scenarios/{name}.toml", env!("CARGO_MANIFEST_DIR"));
     let scenario: toml::Table = std::fs::read_to_string(file).unwrap().parse().unwrap();
-    let needs_lab = scenario.get("guards").and_then(|guards| guards.get("network")?.as_str()) == Some("lab");
+    let needs_lab = scenario
+        .get("guards")
+        .and_then(|guards| guards.get("network")?.as_str())
+        == Some("lab");
     if require("redis-server").is_some() && (!needs_lab || lab_is_possible()) {
         run_drill(name, needs_lab.then_some("--lab").as_slice());
     }

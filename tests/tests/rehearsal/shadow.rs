@@ -19,7 +19,9 @@ async fn service(address: SocketAddr) -> JoinHandle<()> {
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
         loop {
-            let Ok((mut stream, _)) = listener.accept().await else { return };
+            let Ok((mut stream, _)) = listener.accept().await else {
+                return;
+            };
             tokio::spawn(async move {
                 let _read = stream.read(&mut [0; 4096]).await;
                 let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
@@ -33,13 +35,16 @@ async fn line_about(lines: &mut Lines<BufReader<ChildStdout>>, kind: &str, part:
     let wait = async {
         while let Some(line) = lines.next_line().await.unwrap() {
             let line: Value = serde_json::from_str(&line).unwrap();
-            if line["kind"] == kind && line["text"].as_str().is_none_or(|text| text.contains(part)) {
+            if line["kind"] == kind && line["text"].as_str().is_none_or(|text| text.contains(part))
+            {
                 return line;
             }
         }
         panic!("it ended, and never printed {part:?}");
     };
-    timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("it never printed {part:?}"))
+    timeout(TIMEOUT, wait)
+        .await
+        .unwrap_or_else(|_| panic!("it never printed {part:?}"))
 }
 
 #[tokio::test]
@@ -97,11 +102,23 @@ timeout = "900ms"
     );
     let file = folder.path().join("cluster.toml");
     std::fs::write(&file, spec).unwrap();
-    let (at_gra, _at_sbg, today) = (service(gra).await, service(sbg).await, service(public).await);
+    let (at_gra, _at_sbg, today) = (
+        service(gra).await,
+        service(sbg).await,
+        service(public).await,
+    );
 
     let mut program = Command::new(twinsite_tests::program());
-    program.arg("shadow").arg(&file).arg("--json").current_dir(folder.path());
-    let mut program = program.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    program
+        .arg("shadow")
+        .arg(&file)
+        .arg("--json")
+        .current_dir(folder.path());
+    let mut program = program
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(program.stdout.take().unwrap()).lines();
     line_about(&mut lines, "would", "public would be at gra-").await;
 
@@ -114,8 +131,11 @@ timeout = "900ms"
     line_about(&mut lines, "seen", "takes connections again").await;
 
     let pid = i32::try_from(program.id().unwrap()).unwrap();
-    rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), rustix::process::Signal::INT)
-        .unwrap();
+    rustix::process::kill_process(
+        rustix::process::Pid::from_raw(pid).unwrap(),
+        rustix::process::Signal::INT,
+    )
+    .unwrap();
     let summary = line_about(&mut lines, "summary", "").await;
     assert!(program.wait().await.unwrap().success());
     let public = &summary["addresses"]["public"];
@@ -125,7 +145,9 @@ timeout = "900ms"
             < time_limit(Duration::from_secs(5)),
         "{summary}"
     );
-    let left: Vec<_> =
-        std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+    let left: Vec<_> = std::fs::read_dir(folder.path())
+        .unwrap()
+        .map(|file| file.unwrap().file_name())
+        .collect();
     assert_eq!(left, ["cluster.toml"], "it writes no file");
 }

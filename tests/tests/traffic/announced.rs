@@ -46,7 +46,9 @@ impl Site {
         let more = format!(
             "\n[announce]\nlisten = \"{endpoint}\"\n\n[[instance]]\nupstream = \"{instance}\"\nannounced_file = \"announced\"\n"
         );
-        let more = restart.map_or(more.clone(), |command| format!("{more}restart = \"{command}\"\n"));
+        let more = restart.map_or(more.clone(), |command| {
+            format!("{more}restart = \"{command}\"\n")
+        });
         let metrics = format!("\n[metrics]\nlisten = \"{}:{METRICS_PORT}\"\n", place.ip);
         files.write("node.toml", &(files.read("node.toml") + &metrics + &more));
         let config = files.path("node.toml").display().to_string();
@@ -65,7 +67,11 @@ impl Site {
         if restart.is_none() {
             processes.push(server.spawn().unwrap());
         }
-        Self { files, processes, endpoint }
+        Self {
+            files,
+            processes,
+            endpoint,
+        }
     }
 
     fn ask(&self, arguments: &[&str]) -> CommandOutput {
@@ -75,13 +81,19 @@ impl Site {
 
     /// Returns the transport that a new participant would get, with the server's PID.
     fn transport(&self) -> Option<Value> {
-        serde_json::from_str(&get(self.files.layout.instances[0].address, "/transport", "*/*")?).ok()
+        serde_json::from_str(&get(
+            self.files.layout.instances[0].address,
+            "/transport",
+            "*/*",
+        )?)
+        .ok()
     }
 
     #[track_caller]
     fn announces(&self, address: &str) -> Value {
         self.until(&format!("it announces {address}"), || {
-            self.transport().filter(|transport| transport["listenIps"][0]["announcedIp"] == address)
+            self.transport()
+                .filter(|transport| transport["listenIps"][0]["announcedIp"] == address)
         })
     }
 
@@ -89,8 +101,11 @@ impl Site {
     fn recorded(&self, address: &str) -> Option<Value> {
         let status: Value = serde_json::from_str(&self.ask(&["status", "--json"]).out).ok()?;
         let name = self.files.layout.instances[0].name.as_str();
-        let upstream =
-            status["upstreams"].as_array()?.iter().find(|upstream| upstream["name"] == name)?.clone();
+        let upstream = status["upstreams"]
+            .as_array()?
+            .iter()
+            .find(|upstream| upstream["name"] == name)?
+            .clone();
         (upstream["announced"] == address).then_some(upstream)
     }
 
@@ -98,13 +113,19 @@ impl Site {
     fn announce_own(&self) {
         let spec = self.ask(&["spec", "show"]).out;
         assert!(spec.contains("announce = \"floating\""), "{spec}");
-        self.files.write("new.toml", &spec.replace("announce = \"floating\"", "announce = \"site\""));
-        self.ask(&["apply", &self.files.path("new.toml").display().to_string()]).assert_success();
+        self.files.write(
+            "new.toml",
+            &spec.replace("announce = \"floating\"", "announce = \"site\""),
+        );
+        self.ask(&["apply", &self.files.path("new.toml").display().to_string()])
+            .assert_success();
     }
 
     #[track_caller]
     fn until<T>(&self, what: &str, wanted: impl Fn() -> Option<T>) -> T {
-        retry(what, SOON, || wanted().ok_or_else(|| self.files.read("server.log")))
+        retry(what, SOON, || {
+            wanted().ok_or_else(|| self.files.read("server.log"))
+        })
     }
 }
 
@@ -125,7 +146,8 @@ impl Drop for Site {
 fn get(from: SocketAddr, path: &str, accept: &str) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&from, Duration::from_secs(1)).ok()?;
     stream.set_read_timeout(Some(SOON)).unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nAccept: {accept}\r\nConnection: close\r\n\r\n");
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: a\r\nAccept: {accept}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -146,18 +168,26 @@ fn an_address_changes_in_a_running_server() {
     }
     let site = Site::start(20_000, None);
     let layout = &site.files.layout;
-    let (floating, own) =
-        (layout.floating.ip().to_string(), layout.site_address(&layout.sites[0]).to_string());
+    let (floating, own) = (
+        layout.floating.ip().to_string(),
+        layout.site_address(&layout.sites[0]).to_string(),
+    );
     let first = site.announces(&floating);
     assert_eq!(
-        (&first["worker"]["rtcMinPort"], &first["worker"]["rtcMaxPort"]),
+        (
+            &first["worker"]["rtcMinPort"],
+            &first["worker"]["rtcMaxPort"]
+        ),
         (&20_000.into(), &20_998.into())
     );
 
     // The server reports the address through the endpoint, which is its only way to do so.
     let name = layout.instances[0].name.to_string();
     let upstream = site.until("its announcement is committed", || site.recorded(&floating));
-    assert!(upstream["announced_since_ms"].as_u64() > Some(0), "{upstream}");
+    assert!(
+        upstream["announced_since_ms"].as_u64() > Some(0),
+        "{upstream}"
+    );
 
     // A client long-polls for the next address.
     let endpoint = site.endpoint;
@@ -169,20 +199,37 @@ fn an_address_changes_in_a_running_server() {
     assert_eq!(waiting.join().unwrap(), Some(format!("{own}\n")));
     site.until("the change is agreed on", || site.recorded(&own));
     let explained = site.ask(&["explain"]).out;
-    assert!(explained.contains(&format!("{name} at gra: {own} for ")), "{explained}");
+    assert!(
+        explained.contains(&format!("{name} at gra: {own} for ")),
+        "{explained}"
+    );
 
     // The server also responds to the nodes' media probes.
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(SOON)).unwrap();
     let question = format!("{:<128}", "twinsite-media 1 0123456789abcdef");
-    for request in ["twinsite-media 1 0123456789abcdef", "something else", &question] {
-        socket.send_to(request.as_bytes(), ("127.0.0.1", 20_999)).unwrap();
+    for request in [
+        "twinsite-media 1 0123456789abcdef",
+        "something else",
+        &question,
+    ] {
+        socket
+            .send_to(request.as_bytes(), ("127.0.0.1", 20_999))
+            .unwrap();
     }
     let mut buffer = [0; 256];
     let length = socket.recv(&mut buffer).unwrap();
-    assert_eq!(buffer[..length], *format!("twinsite-media 1 0123456789abcdef {name}").as_bytes());
-    socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-    assert!(socket.recv(&mut buffer).is_err(), "shorter questions and others get no answer");
+    assert_eq!(
+        buffer[..length],
+        *format!("twinsite-media 1 0123456789abcdef {name}").as_bytes()
+    );
+    socket
+        .set_read_timeout(Some(Duration::from_millis(200)))
+        .unwrap();
+    assert!(
+        socket.recv(&mut buffer).is_err(),
+        "shorter questions and others get no answer"
+    );
 }
 
 /// A server that reads its address only at start-up, and its restart script.
@@ -208,19 +255,30 @@ fn a_server_without_live_updates_is_restarted() {
     let site = Site::start(21_000, Some(&format!("sh {}/restart.sh", link.display())));
     std::os::unix::fs::symlink(site.files.folder.path(), &link).unwrap();
     let layout = &site.files.layout;
-    let (floating, own) =
-        (layout.floating.ip().to_string(), layout.site_address(&layout.sites[0]).to_string());
+    let (floating, own) = (
+        layout.floating.ip().to_string(),
+        layout.site_address(&layout.sites[0]).to_string(),
+    );
     let address = layout.instances[0].address;
     site.files.write("simple.js", SIMPLE_SERVER);
-    let restart =
-        RESTART.replace("HOST", &address.ip().to_string()).replace("PORT", &address.port().to_string());
+    let restart = RESTART
+        .replace("HOST", &address.ip().to_string())
+        .replace("PORT", &address.port().to_string());
     site.files.write("restart.sh", &restart);
     site.until("the node names the address to announce", || {
         site.files.path("announced.started").exists().then_some(())
     });
-    assert!(Command::new("sh").arg(link.join("restart.sh")).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .arg(link.join("restart.sh"))
+            .status()
+            .unwrap()
+            .success()
+    );
     let first = site.announces(&floating);
-    site.until("its initial address is committed", || site.recorded(&floating));
+    site.until("its initial address is committed", || {
+        site.recorded(&floating)
+    });
     site.announce_own();
     let second = site.announces(&own);
     assert_ne!(first["pid"], second["pid"]);
@@ -234,19 +292,32 @@ fn an_invalid_announcement_is_shown_verbatim() {
     }
     let site = Site::start(22_000, None);
     let floating = site.files.layout.floating.ip().to_string();
-    let announce =
-        |text: &str| site.files.write("page.json", &serde_json::json!({ "announcedIp": text }).to_string());
+    let announce = |text: &str| {
+        site.files.write(
+            "page.json",
+            &serde_json::json!({ "announcedIp": text }).to_string(),
+        )
+    };
     announce(&floating);
     site.until("the address is recorded", || site.recorded(&floating));
-    for (text, shown) in [("meet.exmaple.org", "`meet.exmaple.org`, which is no address"), ("", "nothing")] {
+    for (text, shown) in [
+        (
+            "meet.exmaple.org",
+            "`meet.exmaple.org`, which is no address",
+        ),
+        ("", "nothing"),
+    ] {
         announce(text);
         let line = format!("announces {shown}, and should announce {floating}");
-        site.until(&line, || site.ask(&["status"]).out.contains(&line).then_some(()));
+        site.until(&line, || {
+            site.ask(&["status"]).out.contains(&line).then_some(())
+        });
         assert_eq!(site.recorded(&floating), None);
     }
     let metrics = SocketAddr::new(site.endpoint.ip(), METRICS_PORT);
     site.until("the alarm", || {
-        get(metrics, "/metrics", "*/*").filter(|page| page.contains("twinsite_alarm{alarm=\"drift\"} 1"))
+        get(metrics, "/metrics", "*/*")
+            .filter(|page| page.contains("twinsite_alarm{alarm=\"drift\"} 1"))
     });
     announce(&floating);
     site.until("the address is shown again", || site.recorded(&floating));

@@ -17,20 +17,25 @@ impl Cluster {
     fn apply(&self, text: &str) {
         let file = self.0.directory().join("new.toml");
         fs::write(&file, text).unwrap();
-        self.0.ask(&["apply", file.to_str().unwrap()]).assert_success();
+        self.0
+            .ask(&["apply", file.to_str().unwrap()])
+            .assert_success();
     }
 
     /// Responds on an instance's ports with its name: to clients, and to the nodes' probes as config.js would.
     fn receive_media(&self, upstream: &UpstreamName, ports: [u16; 2]) {
         for port in ports {
             let name = upstream.to_string();
-            let socket =
-                in_namespace(&self.0.namespace(&name), move || UdpSocket::bind(("0.0.0.0", port)).unwrap());
+            let socket = in_namespace(&self.0.namespace(&name), move || {
+                UdpSocket::bind(("0.0.0.0", port)).unwrap()
+            });
             std::thread::spawn(move || {
                 let mut buffer = [0; 256];
                 while let Ok((length, from)) = socket.recv_from(&mut buffer) {
                     let request = String::from_utf8_lossy(&buffer[..length]).trim().to_owned();
-                    socket.send_to(format!("{request} {name}").as_bytes(), from).ok();
+                    socket
+                        .send_to(format!("{request} {name}").as_bytes(), from)
+                        .ok();
                 }
             });
         }
@@ -41,11 +46,17 @@ impl Cluster {
         in_namespace(&self.0.namespace("clients"), move || {
             let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
             socket.connect(to).unwrap();
-            socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_millis(300)))
+                .unwrap();
             socket.send(b"who").ok()?;
             let mut buffer = [0; 256];
             let length = socket.recv(&mut buffer).ok()?;
-            Some(String::from_utf8_lossy(&buffer[..length]).trim_start_matches("who ").to_owned())
+            Some(
+                String::from_utf8_lossy(&buffer[..length])
+                    .trim_start_matches("who ")
+                    .to_owned(),
+            )
         })
     }
 
@@ -61,13 +72,21 @@ impl Cluster {
         let owner = self.0.owner();
         let site = owner.split('-').next().unwrap().to_owned();
         let all = plan.iter().count() as u64;
-        self.0.wait(&format!("{when}: the other sites reach all"), |status| {
-            let media = status["floating_ips"][0]["media"].as_array().unwrap().clone();
-            let far = media.iter().filter(|by| !by["asked_by"].as_str().unwrap().starts_with(&site));
-            let far: Vec<_> = far.collect();
-            far.len() >= 2
-                && far.iter().all(|by| by["reached"] == all && by["lost"].as_array().unwrap().is_empty())
-        });
+        self.0
+            .wait(&format!("{when}: the other sites reach all"), |status| {
+                let media = status["floating_ips"][0]["media"]
+                    .as_array()
+                    .unwrap()
+                    .clone();
+                let far = media
+                    .iter()
+                    .filter(|by| !by["asked_by"].as_str().unwrap().starts_with(&site));
+                let far: Vec<_> = far.collect();
+                far.len() >= 2
+                    && far
+                        .iter()
+                        .all(|by| by["reached"] == all && by["lost"].as_array().unwrap().is_empty())
+            });
     }
 }
 
@@ -80,8 +99,13 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     let lab = &cluster.0;
     let mut spec = from_toml(&lab.ask(&["spec", "show"]).out).unwrap();
     // Forwarding needs IP addresses instead of names.
-    let layout =
-        Layout::on(NetworkMode::Lab, 0, spec.profile, &ClusterShape::default(), StoreChoice::Embedded);
+    let layout = Layout::on(
+        NetworkMode::Lab,
+        0,
+        spec.profile,
+        &ClusterShape::default(),
+        StoreChoice::Embedded,
+    );
     for (upstream, instance) in spec.upstreams.iter_mut().zip(&layout.instances) {
         upstream.address = instance.address.to_string();
     }
@@ -93,7 +117,11 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     let (_, first) = plan.iter().next().unwrap();
     let to = SocketAddr::new(floating, first.media().first());
     assert_eq!(cluster.answer(to), None, "no instance has requested it yet");
-    let nodes: Vec<_> = spec.nodes.iter().filter(|node| node.kind.may_own()).collect();
+    let nodes: Vec<_> = spec
+        .nodes
+        .iter()
+        .filter(|node| node.kind.may_own())
+        .collect();
     for node in &nodes {
         // The setting that `twinsite render systemd` asks operators to put in sysctl.d.
         let set = || fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
@@ -108,7 +136,11 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     lab.run_on(&holder, "nft flush ruleset");
     cluster.media_arrives("after a flush of the rules", floating, &plan);
 
-    let site = if holder.starts_with("gra") { "sbg" } else { "gra" };
+    let site = if holder.starts_with("gra") {
+        "sbg"
+    } else {
+        "gra"
+    };
     lab.ask(&["switchover", "--to", site]).assert_success();
     assert_ne!(lab.owner(), holder);
     cluster.media_arrives("after", floating, &plan);
@@ -116,7 +148,8 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     cluster.apply(&before);
     for node in &nodes {
         wait_until("the rules are gone", SOON, || {
-            !lab.run_on(node.name.as_str(), "nft list tables").contains("twinsite_media")
+            !lab.run_on(node.name.as_str(), "nft list tables")
+                .contains("twinsite_media")
         });
     }
     assert_eq!(cluster.answer(to), None);

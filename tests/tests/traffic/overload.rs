@@ -50,7 +50,11 @@ impl Node {
     /// Starts a node with this descriptor limit, and waits until it serves.
     async fn start(descriptors: u64, connections_max: u32) -> Self {
         let files = LoneNode::single(Profile::Wan);
-        tokio::spawn(work_slowly(TcpListener::bind(files.layout.instances[0].address).await.unwrap()));
+        tokio::spawn(work_slowly(
+            TcpListener::bind(files.layout.instances[0].address)
+                .await
+                .unwrap(),
+        ));
         files.replace(
             "cluster.toml",
             "connections_max = 10000",
@@ -63,13 +67,24 @@ impl Node {
         let own = layout.own_http(place);
         let guardian = files.spawn("guardian");
         let mut node = Command::new("sh");
-        node.args(["-c", &format!("ulimit -n {descriptors}; exec \"$@\""), "sh"]).arg(program());
-        node.args(["node", "--config"]).arg(files.path("node.toml")).env("RUST_LOG", "warn,openraft=error");
+        node.args(["-c", &format!("ulimit -n {descriptors}; exec \"$@\""), "sh"])
+            .arg(program());
+        node.args(["node", "--config"])
+            .arg(files.path("node.toml"))
+            .env("RUST_LOG", "warn,openraft=error");
         node.stderr(File::create(files.path("node.log")).unwrap());
         let node = node.spawn().unwrap();
-        let this = Self { files, guardian, process: node, own, metrics };
-        this.until("it serves", async || ask(this.own, this.client(0)).await.0 == ClientOutcome::Answer(200))
-            .await;
+        let this = Self {
+            files,
+            guardian,
+            process: node,
+            own,
+            metrics,
+        };
+        this.until("it serves", async || {
+            ask(this.own, this.client(0)).await.0 == ClientOutcome::Answer(200)
+        })
+        .await;
         this
     }
 
@@ -81,7 +96,11 @@ impl Node {
     async fn until(&self, what: &str, wanted: impl AsyncFn() -> bool) {
         let deadline = Instant::now() + SOON;
         while !wanted().await {
-            assert!(Instant::now() < deadline, "{what}: not within {SOON:?}; {}", self.log());
+            assert!(
+                Instant::now() < deadline,
+                "{what}: not within {SOON:?}; {}",
+                self.log()
+            );
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -96,14 +115,24 @@ impl Node {
 
     /// Runs `status` as an operator.
     fn status(&self) -> CommandOutput {
-        run(&["status", "--json", "--client", &self.files.path("client.toml").display().to_string()])
+        run(&[
+            "status",
+            "--json",
+            "--client",
+            &self.files.path("client.toml").display().to_string(),
+        ])
     }
 
     /// Returns a value from `/proc/PID/status`, in kB.
     fn memory(&self, line: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
-        let line = status.lines().find_map(|text| text.strip_prefix(line)).unwrap();
-        line.trim_matches([':', ' ', '\t', 'k', 'B']).parse().unwrap()
+        let line = status
+            .lines()
+            .find_map(|text| text.strip_prefix(line))
+            .unwrap();
+        line.trim_matches([':', ' ', '\t', 'k', 'B'])
+            .parse()
+            .unwrap()
     }
 
     /// Returns the process's CPU time.
@@ -125,7 +154,12 @@ impl Node {
 
     /// Sets the descriptor limit, and returns the previous one.
     fn set_descriptors(&self, limit: Rlimit) -> Rlimit {
-        prlimit(Some(Pid::from_child(&self.process)), Resource::Nofile, limit).unwrap()
+        prlimit(
+            Some(Pid::from_child(&self.process)),
+            Resource::Nofile,
+            limit,
+        )
+        .unwrap()
     }
 }
 
@@ -145,7 +179,11 @@ async fn work_slowly(listener: TcpListener) {
         tokio::spawn(async move {
             while read_head(&mut stream).await.is_some() {
                 sleep(WORK).await;
-                if stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await.is_err() {
+                if stream
+                    .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }
@@ -157,7 +195,11 @@ async fn work_slowly(listener: TcpListener) {
 async fn read_head(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let (mut head, mut bytes) = (Vec::new(), [0; 4_096]);
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-        let read = stream.read(&mut bytes).await.ok().filter(|read| *read > 0)?;
+        let read = stream
+            .read(&mut bytes)
+            .await
+            .ok()
+            .filter(|read| *read > 0)?;
         head.extend(&bytes[..read]);
     }
     Some(head)
@@ -178,7 +220,10 @@ async fn ask_on(stream: &mut TcpStream) -> (ClientOutcome, String) {
     match timeout(CLIENT_TIMEOUT, exchange).await {
         Ok(Some(head)) => {
             let head = String::from_utf8_lossy(&head).into_owned();
-            let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
+            let status = head
+                .split(' ')
+                .nth(1)
+                .and_then(|status| status.parse().ok());
             (ClientOutcome::Answer(status.unwrap_or_default()), head)
         }
         Ok(None) => (ClientOutcome::Silence, String::new()),
@@ -215,17 +260,32 @@ async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(ClientOu
 
 /// Returns count, median and 99th percentile of the latencies with this outcome.
 fn waited(of: &[(ClientOutcome, Duration)], wanted: ClientOutcome) -> (usize, Duration, Duration) {
-    let mut times: Vec<_> = of.iter().filter(|(got, _)| *got == wanted).map(|(_, took)| *took).collect();
+    let mut times: Vec<_> = of
+        .iter()
+        .filter(|(got, _)| *got == wanted)
+        .map(|(_, took)| *took)
+        .collect();
     times.sort_unstable();
-    let at = |percent| times.get(times.len() * percent / 100).copied().unwrap_or_default();
+    let at = |percent| {
+        times
+            .get(times.len() * percent / 100)
+            .copied()
+            .unwrap_or_default()
+    };
     (times.len(), at(50), at(99))
 }
 
 /// Records measurements for `cargo xtask accept`.
 fn note(numbers: &Value) {
     println!("{numbers}");
-    let Some(path) = std::env::var_os("TWINSITE_MEASURED") else { return };
-    let mut file = File::options().create(true).append(true).open(path).unwrap();
+    let Some(path) = std::env::var_os("TWINSITE_MEASURED") else {
+        return;
+    };
+    let mut file = File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .unwrap();
     writeln!(file, "{numbers}").unwrap();
 }
 
@@ -240,21 +300,38 @@ async fn clients_leave_descriptors_to_the_node() {
     }
     // A quarter is reserved for the node, and a client needs two.
     let clients = (DESCRIPTORS - DESCRIPTORS / 4) / 2;
-    node.until("as many as there is room for are served, and the others have been sent away", async || {
-        (node.metric("twinsite_proxy_open_connections") - clients as f64).abs() < 0.5
-    })
+    node.until(
+        "as many as there is room for are served, and the others have been sent away",
+        async || (node.metric("twinsite_proxy_open_connections") - clients as f64).abs() < 0.5,
+    )
     .await;
     let (got, head) = ask(node.own, node.client(1)).await;
     assert_eq!(got, ClientOutcome::Answer(503), "{head}");
-    assert!(head.contains("retry-after: 1\r\n") && head.contains("connection: close\r\n"), "{head}");
-    assert!(node.busy_for(Duration::from_secs(1)).await < Duration::from_millis(300));
-    assert!(node.metric("process_open_fds") < DESCRIPTORS as f64 * 0.75, "the rest is the node's");
-    assert!(node.metric("twinsite_proxy_connections_refused_total{why=\"descriptors\"}") > 0.0);
-    assert_eq!(node.status().json()["answered_by"], "gra-1", "an operator is answered");
-    let log = node.log();
-    assert_eq!(log.matches("no descriptors left for clients").count(), 1, "{log}");
     assert!(
-        log.contains(&format!("may open {DESCRIPTORS} files, enough for {clients} connections")),
+        head.contains("retry-after: 1\r\n") && head.contains("connection: close\r\n"),
+        "{head}"
+    );
+    assert!(node.busy_for(Duration::from_secs(1)).await < Duration::from_millis(300));
+    assert!(
+        node.metric("process_open_fds") < DESCRIPTORS as f64 * 0.75,
+        "the rest is the node's"
+    );
+    assert!(node.metric("twinsite_proxy_connections_refused_total{why=\"descriptors\"}") > 0.0);
+    assert_eq!(
+        node.status().json()["answered_by"],
+        "gra-1",
+        "an operator is answered"
+    );
+    let log = node.log();
+    assert_eq!(
+        log.matches("no descriptors left for clients").count(),
+        1,
+        "{log}"
+    );
+    assert!(
+        log.contains(&format!(
+            "may open {DESCRIPTORS} files, enough for {clients} connections"
+        )),
         "{log}"
     );
     drop(held);
@@ -274,10 +351,16 @@ async fn clients_wait_when_no_descriptor_is_left() {
     })
     .await;
     let token = node.status().json()["floating_ips"][0]["held_by"].clone();
-    let open = fs::read_dir(format!("/proc/{}/fd", node.process.id())).unwrap().count() as u64;
-    let usual = node.set_descriptors(Rlimit { current: Some(open), maximum: Some(400) });
+    let open = fs::read_dir(format!("/proc/{}/fd", node.process.id()))
+        .unwrap()
+        .count() as u64;
+    let usual = node.set_descriptors(Rlimit {
+        current: Some(open),
+        maximum: Some(400),
+    });
     let place = &node.files.layout.nodes[0];
-    let ports = [PEER_PORT, API_PORT, METRICS_PORT, HTTP_PORT].map(|port| SocketAddr::new(place.ip, port));
+    let ports =
+        [PEER_PORT, API_PORT, METRICS_PORT, HTTP_PORT].map(|port| SocketAddr::new(place.ip, port));
     let mut waiting = Vec::new();
     for number in 0..10 {
         for to in ports.into_iter().chain([floating]) {
@@ -285,21 +368,31 @@ async fn clients_wait_when_no_descriptor_is_left() {
         }
     }
     let busy = node.busy_for(Duration::from_secs(2)).await;
-    assert!(busy < Duration::from_millis(400), "{busy:?} in two idle seconds");
+    assert!(
+        busy < Duration::from_millis(400),
+        "{busy:?} in two idle seconds"
+    );
     assert!(node.process.try_wait().unwrap().is_none(), "{}", node.log());
     let log = node.log();
     assert!(
-        log.contains("raise LimitNOFILE") && log.matches("cannot accept").count() <= ports.len() + 1,
+        log.contains("raise LimitNOFILE")
+            && log.matches("cannot accept").count() <= ports.len() + 1,
         "{log}"
     );
     node.set_descriptors(usual);
     drop(waiting);
     for to in [node.own, floating] {
-        node.until("all goes on", async || ask(to, node.client(1)).await.0 == ClientOutcome::Answer(200))
-            .await;
+        node.until("all goes on", async || {
+            ask(to, node.client(1)).await.0 == ClientOutcome::Answer(200)
+        })
+        .await;
     }
     assert!(node.metric("twinsite_accept_failures_total{at=\"api\"}") > 0.0);
-    assert_eq!(node.status().json()["floating_ips"][0]["held_by"], token, "the address was given up");
+    assert_eq!(
+        node.status().json()["floating_ips"][0]["held_by"],
+        token,
+        "the address was given up"
+    );
 }
 
 /// The overload takes every core.
@@ -319,8 +412,10 @@ mod alone {
         let capacity = ROOM as usize * 1_000 / WORK.as_millis() as usize;
         let before = node.memory("VmRSS");
         let all = storm(&node, 10 * capacity, Duration::from_secs(seconds as u64)).await;
-        let ((good, good_50, good_99), (rejected, rejected_50, rejected_99)) =
-            (waited(&all, ClientOutcome::Answer(200)), waited(&all, ClientOutcome::Answer(503)));
+        let ((good, good_50, good_99), (rejected, rejected_50, rejected_99)) = (
+            waited(&all, ClientOutcome::Answer(200)),
+            waited(&all, ClientOutcome::Answer(503)),
+        );
         let grown = node.memory("VmHWM") - before;
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         let numbers = json!({
@@ -328,20 +423,58 @@ mod alone {
             "served_ms": [ms(good_50), ms(good_99)], "told_ms": [ms(rejected_50), ms(rejected_99)],
         });
         note(&numbers);
-        assert!(good > seconds * capacity / 2, "too few clients were served: {numbers}");
-        assert!(good_99 < WORK + Duration::from_secs(1), "admitted clients wait: {numbers}");
-        assert!(rejected > (all.len() - good) * 8 / 10, "most of the others get no refusal: {numbers}");
-        assert!(rejected_99 < Duration::from_secs(1), "the refusals are late: {numbers}");
-        assert_eq!(waited(&all, ClientOutcome::Nothing).0, 0, "some wait in vain: {numbers}");
-        assert!(grown < u64::from(ROOM + GOODBYES) * KB_EACH, "memory: {numbers}");
-        let refused = node.metric("twinsite_proxy_connections_refused_total{why=\"connections_max\"}");
-        assert!(refused >= rejected as f64, "{refused} were counted: {numbers}");
-        assert_eq!(node.log().matches("the node is full").count(), 1 + seconds / 30, "{}", node.log());
+        assert!(
+            good > seconds * capacity / 2,
+            "too few clients were served: {numbers}"
+        );
+        assert!(
+            good_99 < WORK + Duration::from_secs(1),
+            "admitted clients wait: {numbers}"
+        );
+        assert!(
+            rejected > (all.len() - good) * 8 / 10,
+            "most of the others get no refusal: {numbers}"
+        );
+        assert!(
+            rejected_99 < Duration::from_secs(1),
+            "the refusals are late: {numbers}"
+        );
+        assert_eq!(
+            waited(&all, ClientOutcome::Nothing).0,
+            0,
+            "some wait in vain: {numbers}"
+        );
+        assert!(
+            grown < u64::from(ROOM + GOODBYES) * KB_EACH,
+            "memory: {numbers}"
+        );
+        let refused =
+            node.metric("twinsite_proxy_connections_refused_total{why=\"connections_max\"}");
+        assert!(
+            refused >= rejected as f64,
+            "{refused} were counted: {numbers}"
+        );
+        assert_eq!(
+            node.log().matches("the node is full").count(),
+            1 + seconds / 30,
+            "{}",
+            node.log()
+        );
 
         let requested_at = Instant::now();
-        assert_eq!(ask(node.own, node.client(1)).await.0, ClientOutcome::Answer(200), "it is over");
-        assert!(requested_at.elapsed() < 5 * WORK, "{:?} when it was over", requested_at.elapsed());
-        node.until("no trace of it is left", async || node.metric("twinsite_proxy_open_connections") == 0.0)
-            .await;
+        assert_eq!(
+            ask(node.own, node.client(1)).await.0,
+            ClientOutcome::Answer(200),
+            "it is over"
+        );
+        assert!(
+            requested_at.elapsed() < 5 * WORK,
+            "{:?} when it was over",
+            requested_at.elapsed()
+        );
+        node.until("no trace of it is left", async || {
+            node.metric("twinsite_proxy_open_connections") == 0.0
+        })
+        .await;
     }
 }

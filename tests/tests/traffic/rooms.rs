@@ -25,7 +25,11 @@ fn rooms_stay_whole(scenario: &str, options: &[&str]) {
 fn an_invalid_scenario_file_is_refused_with_a_message() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("bad.toml");
-    std::fs::write(&path, "version = 1\nname = \"x\"\n[[step]]\ndo.fly = true\n").unwrap();
+    std::fs::write(
+        &path,
+        "version = 1\nname = \"x\"\n[[step]]\ndo.fly = true\n",
+    )
+    .unwrap();
     let output = run(&["demo", "--scenario", &path.display().to_string()]);
     assert_ne!(output.code, 0);
     assert!(output.err.contains("bad.toml"), "{output:?}");

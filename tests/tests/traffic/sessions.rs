@@ -43,13 +43,19 @@ fn seen(lab: &TestCluster, site: &str) -> (u64, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rooms_go_to_the_other_site_one_after_the_other() {
-    let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 2, ..ClusterShape::default() };
+    let shape = ClusterShape {
+        nodes_per_site: 1,
+        instances_per_site: 2,
+        ..ClusterShape::default()
+    };
     let lab = TestCluster::start_shaped(StoreChoice::Embedded, profile(), shape).await;
     let load = LoadGenerator::start(&participants(), lab.cluster.layout());
     let whole = (PARTICIPANTS as u64, ROOMS);
     wait_until("all are at gra", SOON, || seen(&lab, "gra") == whole);
 
-    let moving = ["sessions", "move", "--to", "sbg", "--within", "1s", "--over", "2s", "--json"];
+    let moving = [
+        "sessions", "move", "--to", "sbg", "--within", "1s", "--over", "2s", "--json",
+    ];
     let output = lab.ask(&moving);
     assert_eq!(output.code, 0, "{output:?}");
     let expected = serde_json::json!({
@@ -59,18 +65,24 @@ async fn rooms_go_to_the_other_site_one_after_the_other() {
     wait_until("all are at sbg", SOON, || seen(&lab, "sbg") == whole);
     for room in 0..ROOMS {
         let tunnels = load.recorder().tunnels();
-        let there = tunnels.iter().filter(|tunnel| tunnel.room == room && tunnel.lost.is_none());
+        let there = tunnels
+            .iter()
+            .filter(|tunnel| tunnel.room == room && tunnel.lost.is_none());
         let instances: BTreeSet<_> = there.map(|tunnel| tunnel.instance.to_string()).collect();
         assert_eq!(instances.len(), 1, "room {room} is in {instances:?}");
     }
 
     // A repeated move is a no-op, and the first site takes no new rooms until `sessions stay`.
     let again = lab.ask(&moving).json();
-    assert_eq!((&again["moved"], &again["ended"]), (&Value::from(0), &Value::from(0)));
+    assert_eq!(
+        (&again["moved"], &again["ended"]),
+        (&Value::from(0), &Value::from(0))
+    );
     let draining = || {
         let shown = lab.ask(&["upstream", "list", "--json"]).json();
         let all = shown.as_array().unwrap().iter();
-        all.filter(|upstream| upstream["verdict"] == "draining").count()
+        all.filter(|upstream| upstream["verdict"] == "draining")
+            .count()
     };
     assert_eq!(draining(), 2);
     assert_eq!(lab.ask(&["sessions", "stay"]).code, 0);

@@ -65,29 +65,66 @@ struct Service {
 
 impl Service {
     fn start(programs: &SocketIo, tickle_acks: &str) -> Self {
-        let options =
-            ["--nodes-per-site", "1", "--instances-per-site", "2", "--meeting-program", &programs.meeting()];
-        let lab = PersistentLab::up("socketio", &options, &[("TWINSITE_TICKLE_ACKS", tickle_acks)]);
-        let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 2, ..ClusterShape::default() };
-        Self { lab, layout: Layout::on(NetworkMode::Lab, 0, Profile::Wan, &shape, StoreChoice::Embedded) }
+        let options = [
+            "--nodes-per-site",
+            "1",
+            "--instances-per-site",
+            "2",
+            "--meeting-program",
+            &programs.meeting(),
+        ];
+        let lab = PersistentLab::up(
+            "socketio",
+            &options,
+            &[("TWINSITE_TICKLE_ACKS", tickle_acks)],
+        );
+        let shape = ClusterShape {
+            nodes_per_site: 1,
+            instances_per_site: 2,
+            ..ClusterShape::default()
+        };
+        Self {
+            lab,
+            layout: Layout::on(
+                NetworkMode::Lab,
+                0,
+                Profile::Wan,
+                &shape,
+                StoreChoice::Embedded,
+            ),
+        }
     }
 
     fn participants(&self, programs: &SocketIo) -> Participants {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.lab.namespace("clients"), "node"]).arg(programs.participants());
+        command
+            .args(["netns", "exec", &self.lab.namespace("clients"), "node"])
+            .arg(programs.participants());
         command.args(["--url", &format!("http://{}", self.layout.floating)]);
-        command.args(["--participants", &PARTICIPANTS.to_string(), "--rooms", &ROOMS.to_string()]);
+        command.args([
+            "--participants",
+            &PARTICIPANTS.to_string(),
+            "--rooms",
+            &ROOMS.to_string(),
+        ]);
         // Balancing by client address alone would spread one room over several instances.
-        let from: Vec<_> = (0..PARTICIPANTS).map(|n| self.layout.client(n).to_string()).collect();
+        let from: Vec<_> = (0..PARTICIPANTS)
+            .map(|n| self.layout.client(n).to_string())
+            .collect();
         command.args(["--from", &from.join(",")]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut child = command.spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let events = Arc::new(Mutex::new(Vec::new()));
         let event_sink = Arc::clone(&events);
         thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
-                event_sink.lock().push(serde_json::from_str::<Event>(&line).unwrap());
+                event_sink
+                    .lock()
+                    .push(serde_json::from_str::<Event>(&line).unwrap());
             }
         });
         Participants { child, events }
@@ -108,7 +145,9 @@ impl Participants {
     /// Waits until the events so far meet a condition.
     fn wait(&self, what: &str, timeout: Duration, wanted: impl Fn(&[Event]) -> bool) {
         retry(what, timeout, || {
-            wanted(&self.events()).then_some(()).ok_or_else(|| format!("{:#?}", self.last()))
+            wanted(&self.events())
+                .then_some(())
+                .ok_or_else(|| format!("{:#?}", self.last()))
         });
     }
 
@@ -138,12 +177,17 @@ impl Participants {
                     _ => None,
                 })
                 .collect();
-            let mates = |peer: usize| (0..PARTICIPANTS).filter(move |other| other % ROOMS == peer % ROOMS);
+            let mates =
+                |peer: usize| (0..PARTICIPANTS).filter(move |other| other % ROOMS == peer % ROOMS);
             let mut missing = (0..PARTICIPANTS)
                 .flat_map(|peer| mates(peer).map(move |from| (peer, from)))
                 .filter(|pair| !heard.contains(pair));
             let Some(first) = missing.next() else { return };
-            assert!(Instant::now() < deadline, "{first:?}: missing links; {:#?}", self.last());
+            assert!(
+                Instant::now() < deadline,
+                "{first:?}: missing links; {:#?}",
+                self.last()
+            );
         }
     }
 }
@@ -156,14 +200,19 @@ impl Drop for Participants {
 }
 
 fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap();
     u64::try_from(now.as_millis()).unwrap()
 }
 
 /// Returns the time at which each participant rejoined its room after `cut`.
 fn returns(events: &[Event], cut: u64) -> BTreeMap<usize, u64> {
     let mut returns = BTreeMap::new();
-    for event in events.iter().filter(|event| event.at_ms >= cut && event.is_connected()) {
+    for event in events
+        .iter()
+        .filter(|event| event.at_ms >= cut && event.is_connected())
+    {
         returns.entry(event.peer).or_insert(event.at_ms);
     }
     returns
@@ -174,14 +223,18 @@ fn returns(events: &[Event], cut: u64) -> BTreeMap<usize, u64> {
 fn split_rooms(events: &[Event]) -> BTreeSet<usize> {
     let mut stays: Vec<(usize, usize, &str, u64, u64)> = Vec::new();
     for event in events {
-        let Some(instance) = event.instance() else { continue };
+        let Some(instance) = event.instance() else {
+            continue;
+        };
         let last = stays.iter_mut().rev().find(|stay| stay.1 == event.peer);
         match last.filter(|stay| stay.2 == instance && !event.is_connected()) {
             Some(stay) => stay.4 = event.at_ms,
             None => stays.push((event.room, event.peer, instance, event.at_ms, event.at_ms)),
         }
     }
-    let pairs = stays.iter().flat_map(|one| stays.iter().map(move |other| (one, other)));
+    let pairs = stays
+        .iter()
+        .flat_map(|one| stays.iter().map(move |other| (one, other)));
     let split = pairs.filter(|(one, other)| {
         one.0 == other.0 && one.2 != other.2 && one.3.max(other.3) < one.4.min(other.4)
     });
@@ -193,14 +246,19 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
     let service = Service::start(programs, tickle_acks);
     let lost = service.lab.owner();
     let mut participants = service.participants(programs);
-    participants.wait("all are in their rooms", SOON, |events| returns(events, 0).len() == PARTICIPANTS);
+    participants.wait("all are in their rooms", SOON, |events| {
+        returns(events, 0).len() == PARTICIPANTS
+    });
     participants.sync_message();
-    service.lab.wait_for_replicated_connections(&service.layout, &lost);
+    service
+        .lab
+        .wait_for_replicated_connections(&service.layout, &lost);
 
     let cut = now_ms();
     service.lab.done("cut", &[&lost]);
-    participants
-        .wait("all are back in their rooms", SOON, |events| returns(events, cut).len() == PARTICIPANTS);
+    participants.wait("all are back in their rooms", SOON, |events| {
+        returns(events, cut).len() == PARTICIPANTS
+    });
     participants.sync_message();
 
     assert_ne!(service.lab.owner(), lost);
@@ -215,11 +273,26 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
             _ => None,
         })
         .collect();
-    assert_eq!(reasons.len(), PARTICIPANTS, "each has lost its connection: {reasons:?}");
-    assert_eq!(reasons.values().any(|reason| *reason == "ping timeout"), tickle_acks == "off", "{reasons:?}");
-    let mut without: Vec<_> = returns(&events, cut).values().map(|back| back - cut).collect();
+    assert_eq!(
+        reasons.len(),
+        PARTICIPANTS,
+        "each has lost its connection: {reasons:?}"
+    );
+    assert_eq!(
+        reasons.values().any(|reason| *reason == "ping timeout"),
+        tickle_acks == "off",
+        "{reasons:?}"
+    );
+    let mut without: Vec<_> = returns(&events, cut)
+        .values()
+        .map(|back| back - cut)
+        .collect();
     without.sort_unstable();
-    let (median, p95, max) = (percentile(&without, 50), percentile(&without, 95), percentile(&without, 100));
+    let (median, p95, max) = (
+        percentile(&without, 50),
+        percentile(&without, 95),
+        percentile(&without, 100),
+    );
     let reasons: BTreeSet<_> = reasons.values().collect();
     println!(
         "tickle ACKs {tickle_acks}: without a room for {median} ms (median), {p95} ms (p95), {max} ms (longest); {reasons:?}"
@@ -241,7 +314,8 @@ fn participants_of_a_lost_host_are_soon_back_in_their_rooms() {
     let Some(programs) = programs() else { return };
     let gaps = lost_host(&programs, "on");
     assert!(
-        Duration::from_millis(percentile(&gaps, 95)) <= time_limit(Duration::from_millis(GAP_MAX_MS)),
+        Duration::from_millis(percentile(&gaps, 95))
+            <= time_limit(Duration::from_millis(GAP_MAX_MS)),
         "{gaps:?}"
     );
 }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use twinsite_model::Profile;
-use twinsite_tests::{LoneNode, http_get, http_ok, in_namespace, lab_is_possible, retry, run, wait_until};
+use twinsite_tests::{
+    LoneNode, http_get, http_ok, in_namespace, lab_is_possible, retry, run, wait_until,
+};
 
 const SOON: Duration = Duration::from_secs(40);
 
@@ -25,9 +27,16 @@ impl Service {
     /// Starts the service with this route in first place, and waits until it serves.
     fn start(route: &str) -> Self {
         let files = LoneNode::single(Profile::Wan);
-        files.replace("cluster.toml", "[[route]]", &format!("[[route]]\n{route}\n\n[[route]]"));
+        files.replace(
+            "cluster.toml",
+            "[[route]]",
+            &format!("[[route]]\n{route}\n\n[[route]]"),
+        );
         let mut spec: toml::Table = files.read("cluster.toml").parse().unwrap();
-        spec["health"].as_table_mut().unwrap().insert("eject_after".to_owned(), 1.into());
+        spec["health"]
+            .as_table_mut()
+            .unwrap()
+            .insert("eject_after".to_owned(), 1.into());
         files.write("cluster.toml", &spec.to_string());
         let listener = TcpListener::bind(files.layout.instances[0].address).unwrap();
         let is_broken = Arc::<AtomicBool>::default();
@@ -39,8 +48,14 @@ impl Service {
             }
         });
         let processes = ["node", "guardian"].map(|command| files.spawn(command));
-        let this = Self { files, processes, is_broken };
-        this.wait("a healthy upstream", |status| status["upstreams"][0]["verdict"] == "healthy");
+        let this = Self {
+            files,
+            processes,
+            is_broken,
+        };
+        this.wait("a healthy upstream", |status| {
+            status["upstreams"][0]["verdict"] == "healthy"
+        });
         wait_until("the node serves", SOON, || http_ok(this.address(), "/shop"));
         this
     }
@@ -71,9 +86,13 @@ impl Drop for Service {
 fn respond(mut stream: &TcpStream, is_broken: &AtomicBool) {
     let lines = BufReader::new(stream).lines().map_while(Result::ok);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-    let fails = head.first().is_some_and(|line| line.contains("/shop")) && is_broken.load(Ordering::Relaxed);
+    let fails = head.first().is_some_and(|line| line.contains("/shop"))
+        && is_broken.load(Ordering::Relaxed);
     let status = if fails { "500 Broken" } else { "200 OK" };
-    drop(write!(stream, "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"));
+    drop(write!(
+        stream,
+        "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+    ));
 }
 
 /// Whether an alarm of this name has a text.
@@ -95,7 +114,9 @@ fn failing_requests_and_a_missing_root_raise_alarms_until_the_repair() {
     let status = service.wait("both alarms and the ejection", |status| {
         has_alarm(status, "requests-fail", &cause)
             && has_alarm(status, "node-degraded", &root)
-            && status["upstreams"][0]["evidence"].to_string().contains("good (ejected")
+            && status["upstreams"][0]["evidence"]
+                .to_string()
+                .contains("good (ejected")
     });
     assert_eq!(status["upstreams"][0]["verdict"], "healthy");
     service.is_broken.store(false, Ordering::Relaxed);
@@ -110,13 +131,22 @@ fn a_node_without_upstreams_is_a_ready_candidate() {
     let files = LoneNode::single(Profile::Wan);
     let mut spec: toml::Table = files.read("cluster.toml").parse().unwrap();
     spec.remove("upstream").unwrap();
-    spec.extend("route = [{ name = 'all', respond = { status = 200 } }]".parse::<toml::Table>().unwrap());
+    spec.extend(
+        "route = [{ name = 'all', respond = { status = 200 } }]"
+            .parse::<toml::Table>()
+            .unwrap(),
+    );
     files.write("cluster.toml", &spec.to_string());
     let processes = ["node", "guardian"].map(|command| files.spawn(command));
-    let service = Service { files, processes, is_broken: Arc::default() };
+    let service = Service {
+        files,
+        processes,
+        is_broken: Arc::default(),
+    };
     let client = service.files.path("client.toml").display().to_string();
     retry("a ranked candidate", SOON, || {
-        run(&["explain", "--json", "--client", &client]).json_if(|it| it.to_string().contains(r#""rank":0"#))
+        run(&["explain", "--json", "--client", &client])
+            .json_if(|it| it.to_string().contains(r#""rank":0"#))
     });
 }
 
@@ -125,7 +155,11 @@ struct Namespace(String);
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        drop(Command::new("ip").args(["netns", "delete", &self.0]).status());
+        drop(
+            Command::new("ip")
+                .args(["netns", "delete", &self.0])
+                .status(),
+        );
     }
 }
 
@@ -135,8 +169,17 @@ fn used_up_ports_raise_an_alarm_and_change_no_vote() {
         return;
     }
     let namespace = Namespace(format!("twinsite-ports-{}", std::process::id()));
-    for arguments in [&["netns", "add", &namespace.0][..], &["-n", &namespace.0, "link", "set", "lo", "up"]] {
-        assert!(Command::new("ip").args(arguments).status().unwrap().success());
+    for arguments in [
+        &["netns", "add", &namespace.0][..],
+        &["-n", &namespace.0, "link", "set", "lo", "up"],
+    ] {
+        assert!(
+            Command::new("ip")
+                .args(arguments)
+                .status()
+                .unwrap()
+                .success()
+        );
     }
     in_namespace(&namespace.0, || {
         fs::write("/proc/sys/net/ipv4/ip_local_port_range", "50000 50099").unwrap();
@@ -147,9 +190,14 @@ fn used_up_ports_raise_an_alarm_and_change_no_vote() {
             let connect = || TcpStream::connect(service.files.layout.instances[0].address).ok();
             held.borrow_mut().extend(std::iter::from_fn(connect));
             let evidence = status["upstreams"][0]["evidence"].to_string();
-            assert!(!evidence.contains("bad (") && !evidence.contains("ejected"), "{evidence}");
+            assert!(
+                !evidence.contains("bad (") && !evidence.contains("ejected"),
+                "{evidence}"
+            );
             let is_old = status["upstreams"][0]["evidence_age_ms"].as_u64() > Some(4_000);
-            has_alarm(status, "node-degraded", "no free port") && evidence.contains("not sent") && is_old
+            has_alarm(status, "node-degraded", "no free port")
+                && evidence.contains("not sent")
+                && is_old
         });
         assert_eq!(status["upstreams"][0]["verdict"], "healthy");
     });

@@ -50,7 +50,10 @@ pub struct ServePermit(Arc<State>);
 impl ServePermit {
     /// The newest token under which this host has held the address; generation and epoch zero if it never did.
     pub fn token(&self) -> Token {
-        self.0.lease().as_ref().map_or(Token::new(0, 0), Lease::token)
+        self.0
+            .lease()
+            .as_ref()
+            .map_or(Token::new(0, 0), Lease::token)
     }
 
     /// Whether data may be sent.
@@ -100,7 +103,9 @@ impl State {
             Some(why) if before.as_ref() != Some(&why) => {
                 tracing::error!(ip = %self.ip, %why, "routed floating IP cannot be served");
             }
-            None if before.is_some() => tracing::info!(ip = %self.ip, "routed floating IP is served"),
+            None if before.is_some() => {
+                tracing::info!(ip = %self.ip, "routed floating IP is served")
+            }
             Some(_) | None => {}
         }
     }
@@ -123,7 +128,10 @@ pub fn preflight_check_routed(
     address: IpAddr,
     interface: Option<&InterfaceName>,
 ) -> Result<(), AddressProviderError> {
-    interface.map_or_else(|| netlink::check_assigned(address), |on| netlink::check_assignable(address, on))
+    interface.map_or_else(
+        || netlink::check_assigned(address),
+        |on| netlink::check_assignable(address, on),
+    )
 }
 
 /// One routed address on this host, with its ports.
@@ -157,10 +165,16 @@ impl RoutedAddress {
         });
         let acceptor = accepted(ServePermit(Arc::clone(&state)));
         let stop = CancellationToken::new();
-        let address_listeners =
-            AddressListeners { state: Arc::clone(&state), acceptor, listening: PortListeners::default() };
+        let address_listeners = AddressListeners {
+            state: Arc::clone(&state),
+            acceptor,
+            listening: PortListeners::default(),
+        };
         tokio::spawn(address_listeners.run(admission, stop.clone()));
-        Self { state, _stop: stop.drop_guard() }
+        Self {
+            state,
+            _stop: stop.drop_guard(),
+        }
     }
 }
 
@@ -179,11 +193,13 @@ impl AddressListeners {
             if wanted != Admission::Open {
                 self.close().await;
                 // Closed on purpose, so this is not logged.
-                *self.state.error() = Some("no quorum is known, or this node is stopping".to_owned());
+                *self.state.error() =
+                    Some("no quorum is known, or this node is stopping".to_owned());
                 looks = 0;
             } else if looks.is_multiple_of(SEEK_EVERY) || !self.are_open() {
                 let served = self.open().await;
-                self.state.set_error(served.err().map(|error| error.to_string()));
+                self.state
+                    .set_error(served.err().map(|error| error.to_string()));
             }
             looks = looks.wrapping_add(1);
             tokio::select! {
@@ -194,7 +210,9 @@ impl AddressListeners {
             }
         }
         self.close().await;
-        self.state.admission.store(Admission::Closed as u8, Ordering::Release);
+        self.state
+            .admission
+            .store(Admission::Closed as u8, Ordering::Release);
     }
 
     fn are_open(&self) -> bool {
@@ -208,7 +226,9 @@ impl AddressListeners {
         let there = tokio::task::spawn_blocking(move || state.ensure_assigned()).await;
         there.unwrap_or(Ok(()))?; // the process is shutting down
         let addresses = self.state.addresses().clone();
-        let opened = self.listening.open(&addresses, &self.acceptor, &Handle::current());
+        let opened = self
+            .listening
+            .open(&addresses, &self.acceptor, &Handle::current());
         *self.state.closed_port() = self.listening.error();
         opened?;
         for unwanted in self.listening.take_others(&addresses) {
@@ -229,11 +249,17 @@ impl AddressProvider for RoutedAddress {
         Fencing::RoutedToOne
     }
 
-    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+    fn hold(
+        &self,
+        token: Token,
+        until: BootTime,
+    ) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         let failure = self.state.error().clone();
         if failure.is_none() {
             let mut lease = self.state.lease();
-            match lease.as_ref().filter(|lease| lease.token() == token && lease.until() > BootTime::default())
+            match lease
+                .as_ref()
+                .filter(|lease| lease.token() == token && lease.until() > BootTime::default())
             {
                 Some(lease) => lease.extend(until),
                 None => *lease = Some(Lease::new(token, until)),
@@ -241,7 +267,9 @@ impl AddressProvider for RoutedAddress {
         }
         let first = self.state.addresses().first().copied();
         let address = first.unwrap_or_else(|| SocketAddr::new(self.state.address, 0));
-        let held = failure.map_or(Ok(()), |why| Err(AddressProviderError::Refused { address, why }));
+        let held = failure.map_or(Ok(()), |why| {
+            Err(AddressProviderError::Refused { address, why })
+        });
         Box::pin(std::future::ready(held))
     }
 
@@ -253,14 +281,22 @@ impl AddressProvider for RoutedAddress {
     }
 
     fn end(&self, token: Token) {
-        if let Some(lease) = self.state.lease().as_ref().filter(|lease| lease.token() == token) {
+        if let Some(lease) = self
+            .state
+            .lease()
+            .as_ref()
+            .filter(|lease| lease.token() == token)
+        {
             lease.end();
         }
     }
 
     fn until(&self, token: Token) -> Option<BootTime> {
         let lease = self.state.lease();
-        lease.as_ref().filter(|lease| lease.token() == token && lease.holds()).map(Lease::until)
+        lease
+            .as_ref()
+            .filter(|lease| lease.token() == token && lease.holds())
+            .map(Lease::until)
     }
 
     /// Keeps serving, because traffic arrives only while the provider routes it here.
@@ -278,7 +314,12 @@ impl AddressProvider for RoutedAddress {
 
     fn observe(&self) -> Observation {
         let error = self.state.error().clone();
-        let held = self.state.lease().as_ref().filter(|lease| lease.holds()).map(Lease::token);
+        let held = self
+            .state
+            .lease()
+            .as_ref()
+            .filter(|lease| lease.holds())
+            .map(Lease::token);
         let attached = held.filter(|_| error.is_none());
         Observation {
             attached,

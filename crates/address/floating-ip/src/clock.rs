@@ -28,7 +28,10 @@ struct Inner {
 impl Lease {
     /// Creates a lease that expires at `until`.
     pub fn new(token: Token, until: BootTime) -> Self {
-        Self(Arc::new(Inner { token, until: AtomicU64::new(nanos(until)) }))
+        Self(Arc::new(Inner {
+            token,
+            until: AtomicU64::new(nanos(until)),
+        }))
     }
 
     pub fn token(&self) -> Token {
@@ -38,10 +41,13 @@ impl Lease {
     /// Extends the deadline. An ended lease stays ended.
     pub fn extend(&self, until: BootTime) {
         let until = nanos(until);
-        let _extended = self.0.until.fetch_update(Ordering::AcqRel, Ordering::Acquire, |known| match known {
-            0 => None,
-            known => Some(known.max(until)),
-        });
+        let _extended = self
+            .0
+            .until
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |known| match known {
+                0 => None,
+                known => Some(known.max(until)),
+            });
         // `Err` means that the lease was ended, which takes precedence.
     }
 

@@ -15,7 +15,11 @@ pub struct ConnectionTuple {
 impl ConnectionTuple {
     /// Creates the record of a client's connection to a port of the floating IP.
     pub const fn new(client: SocketAddr, port: u16) -> Self {
-        Self { client: client.ip(), client_port: client.port(), port }
+        Self {
+            client: client.ip(),
+            client_port: client.port(),
+            port,
+        }
     }
 }
 
@@ -28,6 +32,9 @@ pub struct Flow {
 
 impl Flow {
     pub const fn new(client: SocketAddr, server: SocketAddr) -> Self {
-        Self { address: server.ip(), tuple: ConnectionTuple::new(client, server.port()) }
+        Self {
+            address: server.ip(),
+            tuple: ConnectionTuple::new(client, server.port()),
+        }
     }
 }

@@ -6,10 +6,17 @@ use twinsite_model::spec::Cidr;
 
 /// Returns each address of this host, except those for loopback, with its network.
 pub fn host_networks() -> Vec<(IpAddr, Cidr)> {
-    let networks = pnet_datalink::interfaces().into_iter().flat_map(|interface| interface.ips);
+    let networks = pnet_datalink::interfaces()
+        .into_iter()
+        .flat_map(|interface| interface.ips);
     let networks = networks.filter(|network| !network.ip().is_loopback());
     networks
-        .filter_map(|it| Some((it.ip(), format!("{}/{}", it.network(), it.prefix()).parse().ok()?)))
+        .filter_map(|it| {
+            Some((
+                it.ip(),
+                format!("{}/{}", it.network(), it.prefix()).parse().ok()?,
+            ))
+        })
         .collect()
 }
 

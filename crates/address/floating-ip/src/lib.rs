@@ -10,7 +10,9 @@ mod netlink;
 mod ports;
 mod provider;
 
-pub use bound_address::{ADMISSION_DELAY, Admission, RoutedAddress, ServePermit, preflight_check_routed};
+pub use bound_address::{
+    ADMISSION_DELAY, Admission, RoutedAddress, ServePermit, preflight_check_routed,
+};
 pub use clock::{Lease, boot_now};
 pub use connection::{ConnectionTuple, Flow};
 pub use host_networks::{host_networks, public_addresses};
@@ -18,15 +20,16 @@ pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]
 pub use netlink::Layer;
 pub use netlink::{
-    ClientPath, ExpectedHolder, ForwardedAddress, ForwardingError, HostFinding, HostListener, HostListeners,
-    Netlink, NetworkReading, OpenConnection, Program, ReplyRoute, TableSharing, UNBLOCK_WINDOW_MAX,
-    abort_connections, abort_listeners, clear, forward_media, install_rules, installed_rules,
-    is_beyond_router, is_local, obstacle, packets_are_not_forwarded, preflight_check, remove_routed,
-    remove_rules, route_replies, sending_connections, take_over, tickle_clients,
+    ClientPath, ExpectedHolder, ForwardedAddress, ForwardingError, HostFinding, HostListener,
+    HostListeners, Netlink, NetworkReading, OpenConnection, Program, ReplyRoute, TableSharing,
+    UNBLOCK_WINDOW_MAX, abort_connections, abort_listeners, clear, forward_media, install_rules,
+    installed_rules, is_beyond_router, is_local, obstacle, packets_are_not_forwarded,
+    preflight_check, remove_routed, remove_rules, route_replies, sending_connections, take_over,
+    tickle_clients,
 };
 pub use netlink::{
-    HandshakeHold, IceCheck, IceCheckReader, RelayDevice, client_path, is_virtual_machine, last_ack_age,
-    open_connections, probe_client, relay_obstacle,
+    HandshakeHold, IceCheck, IceCheckReader, RelayDevice, client_path, is_virtual_machine,
+    last_ack_age, open_connections, probe_client, relay_obstacle,
 };
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,

@@ -69,12 +69,23 @@ impl ActiveListener {
     ) -> Result<Self, AddressProviderError> {
         let runtime = acceptor.runtime().unwrap_or_else(|| runtime.clone());
         let _entered = runtime.enter();
-        let listener = Listener::bind(address, acceptor)
-            .map_err(|error| AddressProviderError::Refused { address, why: error.to_string() })?;
+        let listener =
+            Listener::bind(address, acceptor).map_err(|error| AddressProviderError::Refused {
+                address,
+                why: error.to_string(),
+            })?;
         let stop = CancellationToken::new();
         let listener = Arc::new(listener);
-        let task = runtime.spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&listener).accept()));
-        Ok(Self { address, listener, task, stop: stop.drop_guard() })
+        let task = runtime.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(Arc::clone(&listener).accept()),
+        );
+        Ok(Self {
+            address,
+            listener,
+            task,
+            stop: stop.drop_guard(),
+        })
     }
 
     /// The address that was requested for the listener.
@@ -84,7 +95,10 @@ impl ActiveListener {
 
     /// Whether the socket is listening and the accept task is running.
     pub(crate) fn is_listening(&self) -> bool {
-        !self.task.is_finished() && SockRef::from(&self.listener.socket).is_listener().unwrap_or(false)
+        !self.task.is_finished()
+            && SockRef::from(&self.listener.socket)
+                .is_listener()
+                .unwrap_or(false)
     }
 
     /// Closes the listener without resetting queued connections.
@@ -94,7 +108,9 @@ impl ActiveListener {
     /// `net/ipv4/inet_hashtables.c`). Then the queue is drained with direct `accept` calls, because the
     /// runtime may not know of those connections yet.
     pub(crate) async fn stop(self) {
-        if let Err(error) = SockRef::from(&self.listener.socket).bind_device_by_index_v4(NO_INTERFACE) {
+        if let Err(error) =
+            SockRef::from(&self.listener.socket).bind_device_by_index_v4(NO_INTERFACE)
+        {
             // Needs CAP_NET_RAW before Linux 5.7. Only clients that connect in the next microseconds are reset.
             tracing::debug!(%error, "listener cannot refuse new connections before closing");
         }
@@ -104,7 +120,8 @@ impl ActiveListener {
     /// Drops new SYNs instead of refusing them, like a blocked host. The client's kernel retries a second later, and
     /// reaches the new owner.
     pub(crate) fn ignore_new_clients(&self) {
-        if let Err(error) = SockRef::from(&self.listener.socket).attach_filter(&NO_NEW_CONNECTIONS) {
+        if let Err(error) = SockRef::from(&self.listener.socket).attach_filter(&NO_NEW_CONNECTIONS)
+        {
             tracing::debug!(%error, "listener cannot drop new connections");
         }
     }
@@ -124,11 +141,17 @@ impl ActiveListener {
 }
 
 /// A listener that ignores new connections until it is dropped.
-pub(crate) struct InactiveListener(#[expect(dead_code, reason = "only keeps the socket open")] Arc<Listener>);
+pub(crate) struct InactiveListener(
+    #[expect(dead_code, reason = "only keeps the socket open")] Arc<Listener>,
+);
 
 impl Listener {
     fn bind(address: SocketAddr, acceptor: Arc<dyn ConnectionAcceptor>) -> io::Result<Self> {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        let socket = Socket::new(
+            Domain::for_address(address),
+            Type::STREAM.nonblocking(),
+            None,
+        )?;
         // An earlier holder's connections in TIME_WAIT must not prevent the bind.
         socket.set_reuse_address(true)?;
         acceptor.configure(socket.as_fd())?;
@@ -139,7 +162,11 @@ impl Listener {
             reason = "it is sound for a socket that owns its descriptor, and its successor is unsafe"
         )]
         let socket = AsyncFd::with_interest(TcpListener::from(socket), Interest::READABLE)?;
-        Ok(Self { local: socket.get_ref().local_addr()?, socket, acceptor })
+        Ok(Self {
+            local: socket.get_ref().local_addr()?,
+            socket,
+            acceptor,
+        })
     }
 
     /// Accepts until the runtime ends.
@@ -151,7 +178,8 @@ impl Listener {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
                 // Running out of descriptors must not make this loop spin.
                 Err(error) => {
-                    metrics::counter!("twinsite_accept_failures_total", "at" => "floating_ip").increment(1);
+                    metrics::counter!("twinsite_accept_failures_total", "at" => "floating_ip")
+                        .increment(1);
                     if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                         warned = Some(Instant::now());
                         tracing::warn!(
@@ -184,7 +212,10 @@ impl Listener {
 }
 
 fn is_client_error(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset
+    )
 }
 
 #[cfg(test)]
@@ -206,7 +237,12 @@ mod tests {
     fn start(address: SocketAddr) -> (ActiveListener, mpsc::UnboundedReceiver<TcpStream>) {
         let (sender, receiver) = mpsc::unbounded_channel();
         (
-            ActiveListener::start(address, Arc::new(ChannelAcceptor(sender)), &Handle::current()).unwrap(),
+            ActiveListener::start(
+                address,
+                Arc::new(ChannelAcceptor(sender)),
+                &Handle::current(),
+            )
+            .unwrap(),
             receiver,
         )
     }
@@ -243,12 +279,22 @@ mod tests {
             return twinsite_test_support::skip("only root can destroy sockets");
         }
         let listeners = [(); 2].map(|()| TcpListener::bind("127.44.6.3:0").unwrap());
-        let [dead, other] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let [dead, other] = listeners
+            .each_ref()
+            .map(|listener| listener.local_addr().unwrap());
         let queued = TcpStream::connect(dead).unwrap();
-        queued.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        queued
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
         assert_eq!(crate::abort_listeners(&[dead]).unwrap(), 1);
-        assert_eq!(queued.peek(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
-        assert_eq!([dead, other].map(|address| TcpStream::connect(address).is_ok()), [false, true]);
+        assert_eq!(
+            queued.peek(&mut [0]).unwrap_err().kind(),
+            io::ErrorKind::ConnectionReset
+        );
+        assert_eq!(
+            [dead, other].map(|address| TcpStream::connect(address).is_ok()),
+            [false, true]
+        );
     }
 
     #[tokio::test]

@@ -56,7 +56,8 @@ impl State {
     fn acquire_locks(&mut self) -> Result<(), AddressProviderError> {
         for address in &self.addresses {
             if !self.exclusions.contains_key(address) {
-                self.exclusions.insert(*address, AddressLock::take(*address)?);
+                self.exclusions
+                    .insert(*address, AddressLock::take(*address)?);
             }
         }
         Ok(())
@@ -70,8 +71,16 @@ impl Loopback {
         ports: &[u16],
         accepted: impl Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync + 'static,
     ) -> Self {
-        let state = State { addresses: ports::at(ip, ports), ..State::default() };
-        Self { ip, accepted: Arc::new(accepted), runtime: Handle::current(), state: Mutex::new(state) }
+        let state = State {
+            addresses: ports::at(ip, ports),
+            ..State::default()
+        };
+        Self {
+            ip,
+            accepted: Arc::new(accepted),
+            runtime: Handle::current(),
+            state: Mutex::new(state),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -79,7 +88,11 @@ impl Loopback {
     }
 
     /// Returns the listeners to stop, because their ports are no longer wanted.
-    fn attach(&self, token: Token, until: BootTime) -> Result<Vec<ActiveListener>, AddressProviderError> {
+    fn attach(
+        &self,
+        token: Token,
+        until: BootTime,
+    ) -> Result<Vec<ActiveListener>, AddressProviderError> {
         let mut state = self.state();
         if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
             lease.extend(until);
@@ -99,11 +112,22 @@ impl Loopback {
             return Ok(Vec::new());
         }
         let excluded = state.acquire_locks();
-        let State { addresses, lease: Some(lease), exclusions, listening, opened, .. } = state else {
+        let State {
+            addresses,
+            lease: Some(lease),
+            exclusions,
+            listening,
+            opened,
+            ..
+        } = state
+        else {
             return Ok(Vec::new());
         };
-        let ours: Vec<_> =
-            addresses.iter().copied().filter(|address| exclusions.contains_key(address)).collect();
+        let ours: Vec<_> = addresses
+            .iter()
+            .copied()
+            .filter(|address| exclusions.contains_key(address))
+            .collect();
         listening.open(&ours, &(self.accepted)(lease.clone()), &self.runtime)?;
         opened.extend(listening.addresses());
         if let Err(error) = excluded {
@@ -112,12 +136,18 @@ impl Loopback {
         Ok(listening.take_others(addresses))
     }
 
-    fn listen(&self, state: &mut State, token: Token, until: BootTime) -> Result<(), AddressProviderError> {
+    fn listen(
+        &self,
+        state: &mut State,
+        token: Token,
+        until: BootTime,
+    ) -> Result<(), AddressProviderError> {
         let lease = Lease::new(token, until);
         let acceptor = (self.accepted)(lease.clone());
         let mut listening = PortListeners::default();
-        let opened =
-            state.acquire_locks().and_then(|()| listening.open(&state.addresses, &acceptor, &self.runtime));
+        let opened = state
+            .acquire_locks()
+            .and_then(|()| listening.open(&state.addresses, &acceptor, &self.runtime));
         if opened.is_ok() {
             state.opened.extend(listening.addresses());
             state.listening = listening;
@@ -137,7 +167,10 @@ impl Loopback {
             for address in &opened {
                 // A failed check does not prove that the listener is gone.
                 let listens = kernel::any_listener(*address).map_err(|error| {
-                    AddressProviderError::Refused { address: *address, why: error.to_string() }
+                    AddressProviderError::Refused {
+                        address: *address,
+                        why: error.to_string(),
+                    }
                 })?;
                 if listens {
                     left = Some(address);
@@ -163,7 +196,11 @@ impl AddressProvider for Loopback {
         Fencing::ExclusiveByGuardian
     }
 
-    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+    fn hold(
+        &self,
+        token: Token,
+        until: BootTime,
+    ) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(async move {
             for unwanted in self.attach(token, until)? {
                 let address = unwanted.address();
@@ -179,14 +216,22 @@ impl AddressProvider for Loopback {
     }
 
     fn end(&self, token: Token) {
-        if let Some(lease) = self.state().lease.as_ref().filter(|lease| lease.token() == token) {
+        if let Some(lease) = self
+            .state()
+            .lease
+            .as_ref()
+            .filter(|lease| lease.token() == token)
+        {
             lease.end();
         }
     }
 
     fn until(&self, token: Token) -> Option<BootTime> {
         let state = self.state();
-        let lease = state.lease.as_ref().filter(|lease| lease.token() == token && lease.holds());
+        let lease = state
+            .lease
+            .as_ref()
+            .filter(|lease| lease.token() == token && lease.holds());
         lease.map(Lease::until)
     }
 
@@ -216,10 +261,18 @@ impl AddressProvider for Loopback {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let listens =
-            state.listening.are_listening() && state.listening.addresses().all(address_lock::is_taken);
-        let attached = state.lease.as_ref().filter(|lease| listens && lease.holds()).map(Lease::token);
+        let listens = state.listening.are_listening()
+            && state.listening.addresses().all(address_lock::is_taken);
+        let attached = state
+            .lease
+            .as_ref()
+            .filter(|lease| listens && lease.holds())
+            .map(Lease::token);
         let error = state.error.clone().or_else(|| state.listening.error());
-        Observation { attached, error, foreign_host: None }
+        Observation {
+            attached,
+            error,
+            foreign_host: None,
+        }
     }
 }

@@ -40,9 +40,12 @@ pub(crate) use inspect::client_path::DISTANT_CLIENTS;
 pub use inspect::client_path::{ClientPath, NetworkReading, client_path, is_beyond_router};
 pub use inspect::listeners::{HostListener, HostListeners, Program};
 pub use inspect::open_connections::{
-    OpenConnection, abort_connections, abort_listeners, last_ack_age, open_connections, sending_connections,
+    OpenConnection, abort_connections, abort_listeners, last_ack_age, open_connections,
+    sending_connections,
 };
-pub use inspect::preflight::{ExpectedHolder, HostFinding, is_virtual_machine, obstacle, preflight_check};
+pub use inspect::preflight::{
+    ExpectedHolder, HostFinding, is_virtual_machine, obstacle, preflight_check,
+};
 pub use neighbours::tickle::tickle_clients;
 pub use relay::{HandshakeHold, RelayDevice, probe_client, relay_obstacle};
 pub use reply_routes::{ReplyRoute, route_replies};
@@ -120,7 +123,10 @@ impl Netlink {
             accepted: Arc::new(accepted),
             runtime: Handle::current(),
             earlier: Arc::new(earlier),
-            state: Mutex::new(State { addresses: ports::at(ip, ports), ..State::default() }),
+            state: Mutex::new(State {
+                addresses: ports::at(ip, ports),
+                ..State::default()
+            }),
         }
     }
 
@@ -140,11 +146,16 @@ impl Netlink {
     /// Returns the firewall refresher, and starts it if needed.
     fn refresher(&self) -> Result<Arc<FirewallRefresher>, AddressProviderError> {
         let mut state = self.state();
-        if let Some(context) = state.context.as_ref().filter(|context| !context.has_ended()) {
+        if let Some(context) = state
+            .context
+            .as_ref()
+            .filter(|context| !context.has_ended())
+        {
             return Ok(Arc::clone(context));
         }
-        let started = FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
-            .map_err(|error| self.refused(&error));
+        let started =
+            FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
+                .map_err(|error| self.refused(&error));
         state.not_taken = started.as_ref().err().map(ToString::to_string);
         let context = Arc::new(started?);
         state.context = Some(Arc::clone(&context));
@@ -164,7 +175,9 @@ impl Netlink {
         let state = self.state();
         // An expired lease is not revived: its resources are gone, so the address is set up again.
         let running = |lease: &&Lease| lease.token() == token && lease.holds();
-        let Some(lease) = state.lease.as_ref().filter(running) else { return false };
+        let Some(lease) = state.lease.as_ref().filter(running) else {
+            return false;
+        };
         lease.extend(until);
         !state.listening.is_empty()
     }
@@ -173,7 +186,9 @@ impl Netlink {
         let context = self.refresher()?;
         if self.extend(token, until) {
             self.follow_ports().await?;
-            return context.error().map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
+            return context
+                .error()
+                .map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
         }
         // Listeners of another lease would keep serving under that lease.
         self.stop_listening().await;
@@ -201,7 +216,15 @@ impl Netlink {
                 state.listening.note(None);
                 return Ok(());
             }
-            let State { addresses, lease: Some(lease), listening, .. } = &mut *state else { return Ok(()) };
+            let State {
+                addresses,
+                lease: Some(lease),
+                listening,
+                ..
+            } = &mut *state
+            else {
+                return Ok(());
+            };
             listening.open(addresses, &(self.accepted)(lease.clone()), &self.runtime)?;
             listening.take_others(addresses)
         };
@@ -211,22 +234,43 @@ impl Netlink {
         Ok(())
     }
 
-    async fn activate(&self, context: &FirewallRefresher, lease: Lease) -> Result<(), AddressProviderError> {
-        context.prepare(lease.clone()).await.map_err(|error| self.refused(&error))?;
+    async fn activate(
+        &self,
+        context: &FirewallRefresher,
+        lease: Lease,
+    ) -> Result<(), AddressProviderError> {
+        context
+            .prepare(lease.clone())
+            .await
+            .map_err(|error| self.refused(&error))?;
         // Listen before unblocking, so that the first client is not refused.
         let acceptor = (self.accepted)(lease.clone());
         {
             let mut state = self.state();
-            let State { addresses, listening, .. } = &mut *state;
+            let State {
+                addresses,
+                listening,
+                ..
+            } = &mut *state;
             listening.open(addresses, &acceptor, &self.runtime)?;
         }
-        context.unblock(lease).await.map_err(|error| self.refused(&error))
+        context
+            .unblock(lease)
+            .await
+            .map_err(|error| self.refused(&error))
     }
 
     async fn stop_listening(&self) {
         let listening = self.state().listening.take_all();
-        listening.iter().for_each(ActiveListener::ignore_new_clients);
-        let until = self.state().lease.as_ref().filter(|lease| lease.holds()).map(Lease::until);
+        listening
+            .iter()
+            .for_each(ActiveListener::ignore_new_clients);
+        let until = self
+            .state()
+            .lease
+            .as_ref()
+            .filter(|lease| lease.holds())
+            .map(Lease::until);
         if let Some(until) = until.filter(|_| !listening.is_empty()) {
             let limit = until.since(boot_now()) / HANDSHAKE_LEASE_DIVISOR;
             handshakes::finish_handshakes(self.place.address, limit, &self.runtime).await;
@@ -238,7 +282,10 @@ impl Netlink {
     }
 
     fn is_over(&self) -> bool {
-        self.state().lease.as_ref().is_none_or(|lease| !lease.holds())
+        self.state()
+            .lease
+            .as_ref()
+            .is_none_or(|lease| !lease.holds())
     }
 }
 
@@ -247,7 +294,11 @@ impl AddressProvider for Netlink {
         Fencing::KernelDeadline
     }
 
-    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+    fn hold(
+        &self,
+        token: Token,
+        until: BootTime,
+    ) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(self.attach(token, until))
     }
 
@@ -268,14 +319,22 @@ impl AddressProvider for Netlink {
     /// Ends the lease, blocks the address, and takes it off the interface.
     fn fence(&self, _: Token) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(async move {
-            let Some(refresher) = self.started() else { return Ok(()) };
-            refresher.block().await.map_err(|error| self.refused(&error))
+            let Some(refresher) = self.started() else {
+                return Ok(());
+            };
+            refresher
+                .block()
+                .await
+                .map_err(|error| self.refused(&error))
         })
     }
 
     fn until(&self, token: Token) -> Option<BootTime> {
         let state = self.state();
-        let lease = state.lease.as_ref().filter(|lease| lease.token() == token && lease.holds());
+        let lease = state
+            .lease
+            .as_ref()
+            .filter(|lease| lease.token() == token && lease.holds());
         lease.map(Lease::until)
     }
 
@@ -305,7 +364,9 @@ impl AddressProvider for Netlink {
                 lease.end();
             }
             let removed = match self.started() {
-                Some(context) if context.has_ended() => fence::firewall_refresher::clear(&self.place),
+                Some(context) if context.has_ended() => {
+                    fence::firewall_refresher::clear(&self.place)
+                }
                 Some(context) => context.remove().await,
                 None => Ok(()), // the address was never held
             };
@@ -317,15 +378,28 @@ impl AddressProvider for Netlink {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let is_unblocked = state.context.as_ref().is_some_and(|context| context.is_unblocked());
+        let is_unblocked = state
+            .context
+            .as_ref()
+            .is_some_and(|context| context.is_unblocked());
         let answers = state.listening.are_listening() && is_unblocked;
-        let error =
-            state.context.as_ref().and_then(|context| context.error()).or_else(|| state.not_taken.clone());
+        let error = state
+            .context
+            .as_ref()
+            .and_then(|context| context.error())
+            .or_else(|| state.not_taken.clone());
         let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
         let attached = state.lease.as_ref().filter(is_held).map(Lease::token);
-        let foreign_host = state.context.as_ref().and_then(|context| context.conflicting_host());
+        let foreign_host = state
+            .context
+            .as_ref()
+            .and_then(|context| context.conflicting_host());
         let error = error.or_else(|| state.listening.error());
-        Observation { attached, error, foreign_host }
+        Observation {
+            attached,
+            error,
+            foreign_host,
+        }
     }
 }
 
@@ -351,7 +425,10 @@ pub fn take_over(
     let prepare = || {
         // Check this first, because without announcements clients would stay with the earlier owner.
         neighbours::announce::check_permission(ip)?;
-        if RuleSet::of_this_namespace()?.lock().has_room_for_own_tables() {
+        if RuleSet::of_this_namespace()?
+            .lock()
+            .has_room_for_own_tables()
+        {
             return fence::firewall_refresher::take_over(&place).map(drop);
         }
         AddressHandle::open(ip, &place.interface)?.interface()?;
@@ -393,8 +470,15 @@ pub fn clear(
 }
 
 /// Adds an address to an interface permanently, unless this host already has it.
-pub(crate) fn ensure_assigned(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
-    if_missing(ip, interface, |address| address.interface().and_then(|on| address.put(on.index, None)))
+pub(crate) fn ensure_assigned(
+    ip: IpAddr,
+    interface: &InterfaceName,
+) -> Result<(), AddressProviderError> {
+    if_missing(ip, interface, |address| {
+        address
+            .interface()
+            .and_then(|on| address.put(on.index, None))
+    })
 }
 
 /// Removes a routed address that this program may have added to an interface. Other assignments of it stay.
@@ -403,7 +487,10 @@ pub fn remove_routed(ip: IpAddr, interface: &InterfaceName) -> io::Result<()> {
 }
 
 /// Checks that this host has the address, or that the interface for it exists. Read-only.
-pub(crate) fn check_assignable(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
+pub(crate) fn check_assignable(
+    ip: IpAddr,
+    interface: &InterfaceName,
+) -> Result<(), AddressProviderError> {
     if_missing(ip, interface, |address| address.interface().map(drop))
 }
 
@@ -414,7 +501,11 @@ fn if_missing(
 ) -> Result<(), AddressProviderError> {
     let look = || {
         let mut address = AddressHandle::open(ip, interface.as_str())?;
-        if address.is_assigned()? { Ok(()) } else { then(&mut address) }
+        if address.is_assigned()? {
+            Ok(())
+        } else {
+            then(&mut address)
+        }
     };
     look().map_err(|error: io::Error| {
         let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
@@ -434,13 +525,15 @@ fn if_missing(
 /// Checks that an interface of this host has the address. The error gives the remedy.
 pub(crate) fn check_assigned(ip: IpAddr) -> Result<(), AddressProviderError> {
     // The kernel lists one address of the loopback range, and has them all.
-    match AddressHandle::open(ip, "lo").and_then(|mut address| Ok(ip.is_loopback() || address.is_assigned()?))
+    match AddressHandle::open(ip, "lo")
+        .and_then(|mut address| Ok(ip.is_loopback() || address.is_assigned()?))
     {
         Ok(true) => Ok(()),
         Ok(false) => Err(AddressProviderError::Absent(ip)),
-        Err(error) => {
-            Err(AddressProviderError::Refused { address: SocketAddr::new(ip, 0), why: error.to_string() })
-        }
+        Err(error) => Err(AddressProviderError::Refused {
+            address: SocketAddr::new(ip, 0),
+            why: error.to_string(),
+        }),
     }
 }
 
@@ -450,11 +543,17 @@ pub fn is_local(ip: IpAddr) -> io::Result<bool> {
 }
 
 fn binding(name: &FloatingIpName, address: IpAddr, interface: &InterfaceName) -> InterfaceBinding {
-    InterfaceBinding { name: name.to_string(), address, interface: interface.to_string() }
+    InterfaceBinding {
+        name: name.to_string(),
+        address,
+        interface: interface.to_string(),
+    }
 }
 
 fn refused(place: &InterfaceBinding, error: &io::Error) -> AddressProviderError {
-    let InterfaceBinding { address, interface, .. } = place;
+    let InterfaceBinding {
+        address, interface, ..
+    } = place;
     let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
         Some(Errno::PERM | Errno::ACCESS) => {
             "not allowed: give this program CAP_NET_ADMIN and CAP_NET_RAW".to_owned()
@@ -469,7 +568,11 @@ fn refused(place: &InterfaceBinding, error: &io::Error) -> AddressProviderError 
         }
         _ => error.to_string(),
     };
-    AddressProviderError::Interface { ip: *address, interface: interface.clone(), why }
+    AddressProviderError::Interface {
+        ip: *address,
+        interface: interface.clone(),
+        why,
+    }
 }
 
 #[cfg(test)]
@@ -487,10 +590,21 @@ mod tests {
         // Without `nfnetlink` the socket cannot be opened, and without `nf_tables` the batch is rejected.
         for errno in [Errno::PROTONOSUPPORT, Errno::OPNOTSUPP, Errno::AFNOSUPPORT] {
             let message = describe(errno);
-            assert!(message.starts_with("192.0.2.7 on `eth0`: this kernel has no nftables ("), "{message}");
+            assert!(
+                message.starts_with("192.0.2.7 on `eth0`: this kernel has no nftables ("),
+                "{message}"
+            );
             assert!(message.contains("load the module `nf_tables`"), "{message}");
         }
-        assert!(describe(Errno::PERM).contains("CAP_NET_ADMIN and CAP_NET_RAW"), "{}", describe(Errno::PERM));
-        assert!(describe(Errno::NODEV).contains("no interface `eth0`"), "{}", describe(Errno::NODEV));
+        assert!(
+            describe(Errno::PERM).contains("CAP_NET_ADMIN and CAP_NET_RAW"),
+            "{}",
+            describe(Errno::PERM)
+        );
+        assert!(
+            describe(Errno::NODEV).contains("no interface `eth0`"),
+            "{}",
+            describe(Errno::NODEV)
+        );
     }
 }

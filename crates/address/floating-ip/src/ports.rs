@@ -8,7 +8,10 @@ use tokio::runtime::Handle;
 
 /// Returns the socket addresses for these ports of an address.
 pub(crate) fn at(ip: IpAddr, ports: &[u16]) -> Vec<SocketAddr> {
-    ports.iter().map(|port| SocketAddr::new(ip, *port)).collect()
+    ports
+        .iter()
+        .map(|port| SocketAddr::new(ip, *port))
+        .collect()
 }
 
 /// The listeners of one address.
@@ -31,7 +34,11 @@ impl PortListeners {
         self.open.retain(ActiveListener::is_listening);
         let mut error = None;
         for address in addresses {
-            if self.open.iter().any(|listening| listening.address() == *address) {
+            if self
+                .open
+                .iter()
+                .any(|listening| listening.address() == *address)
+            {
                 continue;
             }
             match ActiveListener::start(*address, Arc::clone(acceptor), runtime) {
@@ -39,7 +46,10 @@ impl PortListeners {
                 Err(refused) => error = error.or(Some(refused)),
             }
         }
-        let is_served = self.open.iter().any(|listening| addresses.contains(&listening.address()));
+        let is_served = self
+            .open
+            .iter()
+            .any(|listening| addresses.contains(&listening.address()));
         if !is_served && let Some(error) = error {
             return Err(error);
         }
@@ -49,7 +59,10 @@ impl PortListeners {
 
     /// Records why a port is not open, and logs it once.
     pub(crate) fn note(&mut self, error: Option<AddressProviderError>) {
-        if let Some(error) = error.as_ref().filter(|error| self.error.as_ref() != Some(error)) {
+        if let Some(error) = error
+            .as_ref()
+            .filter(|error| self.error.as_ref() != Some(error))
+        {
             tracing::error!(
                 %error,
                 "cannot open a port of a floating IP on this host; its other ports are served; `ss -ltnp` shows which program uses the port"
@@ -61,7 +74,9 @@ impl PortListeners {
     /// Removes the listeners at all other addresses; the caller stops them.
     #[must_use]
     pub(crate) fn take_others(&mut self, addresses: &[SocketAddr]) -> Vec<ActiveListener> {
-        self.open.extract_if(.., |listening| !addresses.contains(&listening.address())).collect()
+        self.open
+            .extract_if(.., |listening| !addresses.contains(&listening.address()))
+            .collect()
     }
 
     /// Removes all listeners.
@@ -89,7 +104,10 @@ impl PortListeners {
     /// Whether exactly these addresses are open.
     pub(crate) fn are_at(&self, addresses: &[SocketAddr]) -> bool {
         self.open.len() == addresses.len()
-            && self.open.iter().all(|one| one.is_listening() && addresses.contains(&one.address()))
+            && self
+                .open
+                .iter()
+                .all(|one| one.is_listening() && addresses.contains(&one.address()))
     }
 
     /// Reason why one of the ports is not open.

@@ -103,7 +103,11 @@ pub trait AddressProvider: Send + Sync {
 
     /// Answers for the address under this token, until `until` at most. Called for every grant, and cheap if
     /// no change is needed.
-    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>>;
+    fn hold(
+        &self,
+        token: Token,
+        until: BootTime,
+    ) -> ProviderFuture<'_, Result<(), AddressProviderError>>;
 
     /// Sets the exact ports to serve. Open listeners change with the next [`Self::hold`], which touches neither the address nor
     /// its other ports. Connections at a closed port continue until they end.

@@ -45,18 +45,32 @@ impl GuardianConnection {
         holds: impl IntoIterator<Item = LeasedAddress>,
     ) -> Result<GuardianClient, GuardianError> {
         let lost = CancellationToken::new();
-        let line = Arc::new(ClientState { stream: self.0, held: Mutex::default(), lost });
+        let line = Arc::new(ClientState {
+            stream: self.0,
+            held: Mutex::default(),
+            lost,
+        });
         {
             let mut held = line.held();
             for (holding, until, slack) in holds {
                 held.insert(holding.ip.clone(), (holding.token, slack));
-                line.send(&held, &Frame::Holding { holding, until, slack })?;
+                line.send(
+                    &held,
+                    &Frame::Holding {
+                        holding,
+                        until,
+                        slack,
+                    },
+                )?;
             }
             line.send(&held, &Frame::Complete)?;
         }
         let stop = CancellationToken::new();
         tokio::spawn(send_heartbeats(Arc::clone(&line), stop.clone()));
-        Ok(GuardianClient { line, _task: stop.drop_guard() })
+        Ok(GuardianClient {
+            line,
+            _task: stop.drop_guard(),
+        })
     }
 }
 
@@ -75,12 +89,19 @@ impl GuardianClient {
     }
 
     /// Connects to the guardian of this data directory, sends the incarnation, and waits for the acknowledgement.
-    pub async fn dial(data: &Path, incarnation: Incarnation) -> Result<GuardianConnection, GuardianError> {
+    pub async fn dial(
+        data: &Path,
+        incarnation: Incarnation,
+    ) -> Result<GuardianConnection, GuardianError> {
         let path = socket_path(data);
-        let stream = UnixStream::connect(&path).await.and_then(with_high_descriptor);
+        let stream = UnixStream::connect(&path)
+            .await
+            .and_then(with_high_descriptor);
         let mut stream = stream.map_err(|source| GuardianError::Absent { path, source })?;
         let introduced = async {
-            stream.write_all(&encode(&Frame::Hello { incarnation })).await?;
+            stream
+                .write_all(&encode(&Frame::Hello { incarnation }))
+                .await?;
             stream.read_u8().await
         };
         match tokio::time::timeout(WATCHED_TIMEOUT, introduced).await {
@@ -99,14 +120,27 @@ impl GuardianClient {
     ) -> Result<(), GuardianError> {
         let mut held = self.line.held();
         held.insert(holding.ip.clone(), (holding.token, slack));
-        self.line.send(&held, &Frame::Holding { holding, until, slack })
+        self.line.send(
+            &held,
+            &Frame::Holding {
+                holding,
+                until,
+                slack,
+            },
+        )
     }
 
     /// Reports that an address was released and verified absent.
     pub fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
         let mut held = self.line.held();
         held.retain(|name, (held, _)| name != ip || *held != token);
-        self.line.send(&held, &Frame::Released { ip: ip.clone(), token })
+        self.line.send(
+            &held,
+            &Frame::Released {
+                ip: ip.clone(),
+                token,
+            },
+        )
     }
 
     /// Completes when the connection to the guardian is lost.
@@ -145,7 +179,9 @@ fn with_high_descriptor(stream: UnixStream) -> io::Result<UnixStream> {
 async fn send_heartbeats(line: Arc<ClientState>, stop: CancellationToken) {
     loop {
         let slack = line.held().values().map(|(_, slack)| *slack).min();
-        let every = slack.map_or(IDLE_BEAT, |slack| (slack / BEATS_IN_SLACK).max(BEAT_MIN).min(IDLE_BEAT));
+        let every = slack.map_or(IDLE_BEAT, |slack| {
+            (slack / BEATS_IN_SLACK).max(BEAT_MIN).min(IDLE_BEAT)
+        });
         tokio::select! {
             () = stop.cancelled() => return,
             () = closed(&line.stream) => {

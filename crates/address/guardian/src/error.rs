@@ -8,7 +8,9 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum GuardianError {
     /// No process listens on the socket.
-    #[error("no guardian answers at {path}: {source}; start `twinsite guardian` with the same configuration")]
+    #[error(
+        "no guardian answers at {path}: {source}; start `twinsite guardian` with the same configuration"
+    )]
     Absent {
         /// The socket.
         path: PathBuf,
@@ -32,7 +34,9 @@ pub enum GuardianError {
         source: io::Error,
     },
     /// A task that watches a process panicked.
-    #[error("monitoring of a node process failed; restart the guardian, which resumes from its record")]
+    #[error(
+        "monitoring of a node process failed; restart the guardian, which resumes from its record"
+    )]
     Broken,
     /// The peer sent an invalid frame.
     #[error(transparent)]

@@ -33,23 +33,34 @@ pub(super) struct Process {
 impl Process {
     /// Returns the peer process of a Unix socket.
     pub(super) fn peer_of(stream: &UnixStream) -> io::Result<Self> {
-        let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
+        let pid = stream
+            .peer_cred()?
+            .pid()
+            .and_then(Pid::from_raw)
+            .ok_or(io::ErrorKind::NotFound)?;
         let process = Self::open(pid)?;
         // The PID may have been reused before the pidfd was opened. If the connection is still open, the peer
         // is alive and its PID was not reused.
         if poll_now(stream, PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR)? {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "the process exited immediately"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the process exited immediately",
+            ));
         }
         Ok(process)
     }
 
     /// Returns the process with this PID and start time; `None` if it has exited.
     pub(super) fn recorded(pid: u32, started: u64) -> io::Result<Option<Self>> {
-        let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
+        let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
+            return Ok(None);
+        };
         match Self::open(pid) {
             Ok(process) if process.started == started => Ok(Some(process)),
             Ok(_) => Ok(None),
-            Err(error) if error.kind() == io::ErrorKind::NotFound || is_no_process(&error) => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_no_process(&error) => {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
@@ -64,12 +75,19 @@ impl Process {
         let exited = CancellationToken::new();
         let (waits_for, exit_signal) = (Arc::clone(&pidfd), exited.clone());
         // A dedicated thread, so that other work in this process cannot delay the notification.
-        std::thread::Builder::new().name("exit".to_owned()).spawn(move || {
-            let mut polled = [PollFd::new(&waits_for, PollFlags::IN)];
-            while poll(&mut polled, None) != Ok(1) {}
-            exit_signal.cancel();
-        })?;
-        Ok(Self { pid: pid.as_raw_nonzero().get().unsigned_abs(), started, pidfd, exited })
+        std::thread::Builder::new()
+            .name("exit".to_owned())
+            .spawn(move || {
+                let mut polled = [PollFd::new(&waits_for, PollFlags::IN)];
+                while poll(&mut polled, None) != Ok(1) {}
+                exit_signal.cancel();
+            })?;
+        Ok(Self {
+            pid: pid.as_raw_nonzero().get().unsigned_abs(),
+            started,
+            pidfd,
+            exited,
+        })
     }
 
     /// Completes when the process has exited. Sending a signal does not prove an exit.
@@ -105,7 +123,13 @@ impl Process {
 /// Polls without blocking, and returns whether any of the flags is set.
 fn poll_now(what: &impl AsFd, flags: PollFlags) -> io::Result<bool> {
     let mut polled = [PollFd::new(what, flags)];
-    poll(&mut polled, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
+    poll(
+        &mut polled,
+        Some(&Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        }),
+    )?;
     Ok(polled[0].revents().intersects(flags))
 }
 
@@ -114,28 +138,41 @@ fn is_no_process(error: &io::Error) -> bool {
 }
 
 fn is_exiting(process: &Path) -> bool {
-    let has_flag = |thread: &Path| stat_field(thread, FLAGS).is_ok_and(|flags| flags & PF_EXITING != 0);
+    let has_flag =
+        |thread: &Path| stat_field(thread, FLAGS).is_ok_and(|flags| flags & PF_EXITING != 0);
     if !has_flag(process) {
         return false;
     }
-    let threads = std::fs::read_dir(process.join("task")).into_iter().flatten().flatten();
-    let exiting: BTreeSet<_> =
-        threads.map(|thread| thread.path()).filter(|thread| has_flag(thread)).collect();
+    let threads = std::fs::read_dir(process.join("task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let exiting: BTreeSet<_> = threads
+        .map(|thread| thread.path())
+        .filter(|thread| has_flag(thread))
+        .collect();
     // A list can miss threads while others end. These threads exist before and after the count, so it has no other.
     stat_field(process, THREADS).is_ok_and(|count| count == exiting.len() as u64)
         && exiting.iter().all(|thread| has_flag(thread))
 }
 
 fn start_time(pid: Pid) -> io::Result<u64> {
-    stat_field(Path::new(&format!("/proc/{}", pid.as_raw_nonzero())), START_TIME)
+    stat_field(
+        Path::new(&format!("/proc/{}", pid.as_raw_nonzero())),
+        START_TIME,
+    )
 }
 
 /// Reads a number from `stat` in a folder of `/proc`. The name in field 2 may contain parentheses.
 fn stat_field(folder: &Path, number: usize) -> io::Result<u64> {
     let stat = std::fs::read(folder.join("stat"))?;
     let stat = String::from_utf8_lossy(&stat);
-    let field = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(number - 3));
-    field.and_then(|field| field.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    let field = stat
+        .rsplit_once(')')
+        .and_then(|(_, rest)| rest.split_ascii_whitespace().nth(number - 3));
+    field
+        .and_then(|field| field.parse().ok())
+        .ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 #[cfg(test)]
@@ -145,11 +182,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_reused_pid_is_not_the_recorded_process() {
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
         let pid = Pid::from_child(&child);
         let started = start_time(pid).unwrap();
         let number = pid.as_raw_nonzero().get().unsigned_abs();
-        assert!(Process::recorded(number, started + 1).unwrap().is_none(), "a later process of that number");
+        assert!(
+            Process::recorded(number, started + 1).unwrap().is_none(),
+            "a later process of that number"
+        );
         let process = Process::recorded(number, started).unwrap().unwrap();
         assert_eq!((process.pid, process.started), (number, started));
         assert!(!process.is_exiting());
@@ -165,7 +208,8 @@ mod tests {
     fn a_running_or_unlisted_thread_disproves_the_exit() {
         let with_threads = |count: u32, listed: &[u64]| {
             let process = tempfile::tempdir().unwrap();
-            let stat = |flags| format!("7 (a) b) Z 1 7 7 0 -1 {flags} 0 0 0 0 0 0 0 0 20 0 {count} 0 99");
+            let stat =
+                |flags| format!("7 (a) b) Z 1 7 7 0 -1 {flags} 0 0 0 0 0 0 0 0 20 0 {count} 0 99");
             std::fs::write(process.path().join("stat"), stat(listed[0])).unwrap();
             for (number, flags) in listed.iter().enumerate() {
                 let thread = process.path().join(format!("task/{number}"));

@@ -22,9 +22,15 @@ pub(super) async fn connections_closed(listeners: Arc<[SocketAddr]>) -> io::Resu
     loop {
         let addresses = listeners.iter().map(SocketAddr::ip).collect();
         let open = spawn_blocking(move || open_connections(&addresses)).await??;
-        match open.iter().filter(|it| listeners.contains(&it.local) && !it.is_bound).count() {
+        match open
+            .iter()
+            .filter(|it| listeners.contains(&it.local) && !it.is_bound)
+            .count()
+        {
             0 => return Ok(()),
-            count => tokio::time::sleep(CLOSE_TIME * u32::try_from(count).unwrap_or(u32::MAX)).await,
+            count => {
+                tokio::time::sleep(CLOSE_TIME * u32::try_from(count).unwrap_or(u32::MAX)).await
+            }
         }
     }
 }
@@ -43,8 +49,16 @@ mod tests {
             (listener.accept().unwrap().0, client)
         });
         let mut closed = std::pin::pin!(connections_closed([own.local_addr().unwrap()].into()));
-        assert!(timeout(Duration::from_millis(200), &mut closed).await.is_err(), "its client still waits");
+        assert!(
+            timeout(Duration::from_millis(200), &mut closed)
+                .await
+                .is_err(),
+            "its client still waits"
+        );
         own.shutdown(Shutdown::Write).unwrap();
-        timeout(Duration::from_mins(1), closed).await.unwrap().unwrap();
+        timeout(Duration::from_mins(1), closed)
+            .await
+            .unwrap()
+            .unwrap();
     }
 }

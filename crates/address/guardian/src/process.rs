@@ -77,7 +77,11 @@ pub async fn run(
         path: config.data.clone(),
         source,
     })?;
-    let context = GuardianContext { releases, incarnations: IncarnationRegistry::default(), record };
+    let context = GuardianContext {
+        releases,
+        incarnations: IncarnationRegistry::default(),
+        record,
+    };
     let mut watching: JoinSet<()> = JoinSet::new();
     for recorded in before {
         // Register before the process can connect.
@@ -133,11 +137,21 @@ fn protect_this_process() {
 /// Ensures one guardian per data directory. The kernel releases the lock when the process exits.
 fn lock(data: &Path) -> Result<File, GuardianError> {
     let path = data.join("guardian.lock");
-    let file = File::options().create(true).truncate(false).write(true).open(&path);
-    let file = file.map_err(|source| GuardianError::Setup { what: "open", path, source })?;
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(&path);
+    let file = file.map_err(|source| GuardianError::Setup {
+        what: "open",
+        path,
+        source,
+    })?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
-        Err(_) => Err(GuardianError::AlreadyGuarded { path: data.to_owned() }),
+        Err(_) => Err(GuardianError::AlreadyGuarded {
+            path: data.to_owned(),
+        }),
     }
 }
 
@@ -148,7 +162,9 @@ fn listen(data: &Path) -> Result<UnixListener, GuardianError> {
         move |source| GuardianError::Setup { what, path, source }
     };
     match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("replace")(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(failed("replace")(error));
+        }
         _ => {} // left by an earlier guardian, which the lock proves has exited
     }
     let listener = UnixListener::bind(&path).map_err(failed("listen on"))?;
@@ -180,7 +196,9 @@ struct Registration {
 impl Registration {
     /// Takes over the watch state of the previous connection.
     async fn inherit(&mut self) -> WatchedProcess {
-        let Some(earlier) = self.earlier.take() else { return WatchedProcess::default() };
+        let Some(earlier) = self.earlier.take() else {
+            return WatchedProcess::default();
+        };
         let (give, given) = oneshot::channel();
         drop(earlier.send(give)); // a finished watch holds no address
         given.await.unwrap_or_default()
@@ -196,14 +214,25 @@ impl IncarnationRegistry {
     fn register(&self, incarnation: Incarnation) -> Registration {
         let (successor, receiver) = oneshot::channel();
         let mut incarnations = self.0.lock();
-        let number = incarnations.get(&incarnation).map_or(0, |(number, _)| number + 1);
-        let earlier = incarnations.insert(incarnation, (number, successor)).map(|(_, earlier)| earlier);
-        Registration { number, successor: receiver, earlier }
+        let number = incarnations
+            .get(&incarnation)
+            .map_or(0, |(number, _)| number + 1);
+        let earlier = incarnations
+            .insert(incarnation, (number, successor))
+            .map(|(_, earlier)| earlier);
+        Registration {
+            number,
+            successor: receiver,
+            earlier,
+        }
     }
 
     fn unregister(&self, incarnation: Incarnation, number: u64) {
         let mut incarnations = self.0.lock();
-        if incarnations.get(&incarnation).is_some_and(|(newest, _)| *newest == number) {
+        if incarnations
+            .get(&incarnation)
+            .is_some_and(|(newest, _)| *newest == number)
+        {
             incarnations.remove(&incarnation);
         }
     }
@@ -212,9 +241,16 @@ impl IncarnationRegistry {
 /// Guards the peer process of a connection.
 async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
-    let mut line = FrameReader { stream, buffer: Vec::new() };
-    let hello = timeout(HELLO_TIMEOUT, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
-    let Some(Frame::Hello { incarnation }) = hello else { return Err(io::ErrorKind::InvalidData.into()) };
+    let mut line = FrameReader {
+        stream,
+        buffer: Vec::new(),
+    };
+    let hello = timeout(HELLO_TIMEOUT, line.next())
+        .await
+        .map_err(|_| io::ErrorKind::TimedOut)??;
+    let Some(Frame::Hello { incarnation }) = hello else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
     let mut registration = context.incarnations.register(incarnation);
     let mut watched = registration.inherit().await;
     watched.alive(boot_now());
@@ -222,12 +258,25 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     // Once recorded, the process is known to any later guardian and may acquire addresses.
     let (pid, started) = (process.pid, process.started);
     let is_new = !context.record.has(incarnation);
-    context.record.put(ProcessRecord { incarnation, pid, started, held: watched.held() });
+    context.record.put(ProcessRecord {
+        incarnation,
+        pid,
+        started,
+        held: watched.held(),
+    });
     // A known process may hold addresses, so its watch must not wait for the disk.
-    if is_new && timeout(RECORD_TIMEOUT, context.record.flush()).await.is_err() {
+    if is_new
+        && timeout(RECORD_TIMEOUT, context.record.flush())
+            .await
+            .is_err()
+    {
         context.record.remove(incarnation);
-        context.incarnations.unregister(incarnation, registration.number);
-        return Err(io::Error::other("the data directory does not complete a write"));
+        context
+            .incarnations
+            .unregister(incarnation, registration.number);
+        return Err(io::Error::other(
+            "the data directory does not complete a write",
+        ));
     }
     line.acknowledge()?;
     tracing::info!(%incarnation, "a node is guarded");
@@ -251,18 +300,38 @@ async fn resume(
     registration: Registration,
     context: GuardianContext,
 ) -> io::Result<()> {
-    let ProcessRecord { incarnation, pid, started, held } = known;
+    let ProcessRecord {
+        incarnation,
+        pid,
+        started,
+        held,
+    } = known;
     let Some(process) = Process::recorded(pid, started)? else {
         tracing::info!(%incarnation, held = held.len(), "node process exited while no guardian was running");
-        context.incarnations.unregister(incarnation, registration.number);
-        release(held.into_iter().map(|(holding, _, _)| holding).collect(), incarnation, &context).await;
+        context
+            .incarnations
+            .unregister(incarnation, registration.number);
+        release(
+            held.into_iter().map(|(holding, _, _)| holding).collect(),
+            incarnation,
+            &context,
+        )
+        .await;
         return Ok(());
     };
     tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
     let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_TIMEOUT, HEARD_TIMEOUT);
-    Watch { incarnation, registration, process, line: None, watched, context, next_record: Instant::now() }
-        .run()
-        .await;
+    Watch {
+        incarnation,
+        registration,
+        process,
+        line: None,
+        watched,
+        context,
+        next_record: Instant::now(),
+    }
+    .run()
+    .await;
     Ok(())
 }
 
@@ -283,7 +352,10 @@ impl Watch {
     async fn run(mut self) {
         let incarnation = self.incarnation;
         loop {
-            let quiet = self.watched.next_check_in(boot_now()).map(|quiet| quiet.min(EXIT_CHECK));
+            let quiet = self
+                .watched
+                .next_check_in(boot_now())
+                .map(|quiet| quiet.min(EXIT_CHECK));
             tokio::select! {
                 biased;
                 Ok(successor) = &mut self.registration.successor => {
@@ -317,7 +389,9 @@ impl Watch {
             }
         }
         self.read_all();
-        self.context.incarnations.unregister(incarnation, self.registration.number);
+        self.context
+            .incarnations
+            .unregister(incarnation, self.registration.number);
         let held = self.watched.into_held();
         tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
         release(held, incarnation, &self.context).await;
@@ -335,8 +409,12 @@ impl Watch {
     /// Waits until the exit has closed the clients' connections, or the kernel has blocked the addresses.
     /// An earlier block would leave the newest clients waiting, because no node knows them.
     async fn wait_for_last_packets(&self) {
-        let listeners: Arc<[_]> =
-            self.watched.held().into_iter().flat_map(|(held, ..)| held.addresses).collect();
+        let listeners: Arc<[_]> = self
+            .watched
+            .held()
+            .into_iter()
+            .flat_map(|(held, ..)| held.addresses)
+            .collect();
         refuse_clients(Arc::clone(&listeners)).await;
         tokio::select! {
             () = self.process.exited() => {}
@@ -354,7 +432,11 @@ impl Watch {
     fn take(&mut self, frame: Frame) {
         self.watched.alive(boot_now());
         match frame {
-            Frame::Holding { holding, until, slack } => {
+            Frame::Holding {
+                holding,
+                until,
+                slack,
+            } => {
                 let is_extension = self.watched.has(&holding);
                 self.watched.holding(holding, until, slack);
                 if is_extension && Instant::now() < self.next_record {
@@ -365,11 +447,17 @@ impl Watch {
             Frame::Complete => self.watched.complete(),
             Frame::Alive | Frame::Hello { .. } => return,
         }
-        let (incarnation, pid, started) = (self.incarnation, self.process.pid, self.process.started);
+        let (incarnation, pid, started) =
+            (self.incarnation, self.process.pid, self.process.started);
         let held = self.watched.held();
         let further = u32::try_from(held.len().saturating_sub(1)).unwrap_or(u32::MAX);
         self.next_record = Instant::now() + RECORD_PAUSE_PER_ADDRESS * further;
-        self.context.record.put(ProcessRecord { incarnation, pid, started, held });
+        self.context.record.put(ProcessRecord {
+            incarnation,
+            pid,
+            started,
+            held,
+        });
     }
 }
 
@@ -384,14 +472,24 @@ async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
 /// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
 async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &GuardianContext) {
     let (mut freed, threads) = (Vec::new(), Arc::new(Semaphore::new(CLEAR_THREADS)));
-    for HeldAddress { ip, addresses, interface, token } in held {
+    for HeldAddress {
+        ip,
+        addresses,
+        interface,
+        token,
+    } in held
+    {
         let (releases, threads) = (Arc::clone(&context.releases), Arc::clone(&threads));
         freed.push(async move {
             match interface {
                 None => all_free(&addresses).await,
                 Some(interface) => cleared(&ip, &addresses, &interface, &threads).await,
             }
-            releases.ended(EndedToken { ip, token, incarnation });
+            releases.ended(EndedToken {
+                ip,
+                token,
+                incarnation,
+            });
         });
     }
     futures_util::future::join_all(freed).await;
@@ -405,15 +503,18 @@ async fn cleared(
     interface: &InterfaceName,
     threads: &Semaphore,
 ) {
-    let Some(address) = addresses.first().map(SocketAddr::ip) else { return };
+    let Some(address) = addresses.first().map(SocketAddr::ip) else {
+        return;
+    };
     let mut last_error = None;
     loop {
         let (name, interface) = (ip.clone(), interface.clone());
         let thread = threads.acquire().await;
         // The call may block in the kernel, and other processes must be watched meanwhile.
-        let cleared =
-            tokio::task::spawn_blocking(move || twinsite_floating_ip::clear(&name, address, &interface))
-                .await;
+        let cleared = tokio::task::spawn_blocking(move || {
+            twinsite_floating_ip::clear(&name, address, &interface)
+        })
+        .await;
         drop(thread);
         let error = match cleared {
             Ok(Ok(())) => return,
@@ -441,7 +542,10 @@ fn not_free(address: SocketAddr) -> Option<String> {
 async fn all_free(addresses: &[SocketAddr]) {
     let warn_at = Instant::now() + FREE_TIMEOUT;
     let mut warned = false;
-    while let Some((taken, why)) = addresses.iter().find_map(|address| Some((address, not_free(*address)?))) {
+    while let Some((taken, why)) = addresses
+        .iter()
+        .find_map(|address| Some((address, not_free(*address)?)))
+    {
         if !warned && Instant::now() >= warn_at {
             tracing::error!(address = %taken, %why, "the node's process is gone, but its address is still in use: not released");
             warned = true;
@@ -506,7 +610,10 @@ mod tests {
     async fn a_frame_is_read_before_the_runtime_has_noticed_it() {
         let (stream, node) = UnixStream::pair().unwrap();
         rustix::io::write(&node, &encode(&Frame::Alive)).unwrap();
-        let mut reader = FrameReader { stream, buffer: Vec::new() };
+        let mut reader = FrameReader {
+            stream,
+            buffer: Vec::new(),
+        };
         assert_eq!(reader.ready().unwrap(), Some(Frame::Alive));
         reader.acknowledge().unwrap();
     }

@@ -17,7 +17,11 @@ pub(super) enum Frame {
     /// Identifies the process. The first frame on every connection.
     Hello { incarnation: Incarnation },
     /// The node holds an address until the given time.
-    Holding { holding: HeldAddress, until: BootTime, slack: Duration },
+    Holding {
+        holding: HeldAddress,
+        until: BootTime,
+        slack: Duration,
+    },
     /// The node has released an address.
     Released { ip: FloatingIpName, token: Token },
     /// Heartbeat.
@@ -68,8 +72,16 @@ fn nanos(duration: Duration) -> u64 {
 pub(super) fn encode(frame: &Frame) -> Vec<u8> {
     use prost::Message;
     let wire = match frame {
-        Frame::Hello { incarnation } => Wire { kind: HELLO, incarnation: incarnation.0, ..Wire::default() },
-        Frame::Holding { holding, until, slack } => Wire {
+        Frame::Hello { incarnation } => Wire {
+            kind: HELLO,
+            incarnation: incarnation.0,
+            ..Wire::default()
+        },
+        Frame::Holding {
+            holding,
+            until,
+            slack,
+        } => Wire {
             kind: HOLDING,
             ip: holding.ip.to_string(),
             addresses: holding.addresses.iter().map(ToString::to_string).collect(),
@@ -77,7 +89,11 @@ pub(super) fn encode(frame: &Frame) -> Vec<u8> {
             epoch: holding.token.epoch.0,
             until_nanos: nanos(until.0),
             slack_nanos: nanos(*slack),
-            interface: holding.interface.as_ref().map(ToString::to_string).unwrap_or_default(),
+            interface: holding
+                .interface
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             ..Wire::default()
         },
         Frame::Released { ip, token } => Wire {
@@ -87,8 +103,14 @@ pub(super) fn encode(frame: &Frame) -> Vec<u8> {
             epoch: token.epoch.0,
             ..Wire::default()
         },
-        Frame::Alive => Wire { kind: ALIVE, ..Wire::default() },
-        Frame::Complete => Wire { kind: COMPLETE, ..Wire::default() },
+        Frame::Alive => Wire {
+            kind: ALIVE,
+            ..Wire::default()
+        },
+        Frame::Complete => Wire {
+            kind: COMPLETE,
+            ..Wire::default()
+        },
     };
     let body = wire.encode_to_vec();
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -99,12 +121,16 @@ pub(super) fn encode(frame: &Frame) -> Vec<u8> {
 
 /// Removes one frame from the front of `buffer`; `None` if it is incomplete.
 pub(super) fn decode(buffer: &mut Vec<u8>) -> Result<Option<Frame>, BadFrame> {
-    let Some((head, rest)) = buffer.split_first_chunk::<4>() else { return Ok(None) };
+    let Some((head, rest)) = buffer.split_first_chunk::<4>() else {
+        return Ok(None);
+    };
     let length = u32::from_le_bytes(*head) as usize;
     if length > FRAME_BYTES_MAX {
         return Err(BadFrame);
     }
-    let Some(body) = rest.get(..length) else { return Ok(None) };
+    let Some(body) = rest.get(..length) else {
+        return Ok(None);
+    };
     let frame = frame(body)?;
     buffer.drain(..4 + length);
     Ok(Some(frame))
@@ -115,20 +141,36 @@ fn frame(body: &[u8]) -> Result<Frame, BadFrame> {
     let wire = Wire::decode(body).map_err(|_| BadFrame)?;
     let token = Token::new(wire.generation, wire.epoch);
     Ok(match wire.kind {
-        HELLO => Frame::Hello { incarnation: Incarnation(wire.incarnation) },
+        HELLO => Frame::Hello {
+            incarnation: Incarnation(wire.incarnation),
+        },
         HOLDING => {
-            let addresses = wire.addresses.iter().map(|address| address.parse::<SocketAddr>());
+            let addresses = wire
+                .addresses
+                .iter()
+                .map(|address| address.parse::<SocketAddr>());
             let addresses = addresses.collect::<Result<_, _>>().map_err(|_| BadFrame)?;
             let ip = FloatingIpName::new(wire.ip).map_err(|_| BadFrame)?;
             let interface = Some(wire.interface).filter(|interface| !interface.is_empty());
-            let interface = interface.map(InterfaceName::new).transpose().map_err(|_| BadFrame)?;
+            let interface = interface
+                .map(InterfaceName::new)
+                .transpose()
+                .map_err(|_| BadFrame)?;
             Frame::Holding {
-                holding: HeldAddress { ip, addresses, interface, token },
+                holding: HeldAddress {
+                    ip,
+                    addresses,
+                    interface,
+                    token,
+                },
                 until: BootTime(Duration::from_nanos(wire.until_nanos)),
                 slack: Duration::from_nanos(wire.slack_nanos),
             }
         }
-        RELEASED => Frame::Released { ip: FloatingIpName::new(wire.ip).map_err(|_| BadFrame)?, token },
+        RELEASED => Frame::Released {
+            ip: FloatingIpName::new(wire.ip).map_err(|_| BadFrame)?,
+            token,
+        },
         ALIVE => Frame::Alive,
         COMPLETE => Frame::Complete,
         _ => return Err(BadFrame),
@@ -143,18 +185,26 @@ mod tests {
     fn frames_round_trip_in_pieces() {
         let holding = HeldAddress {
             ip: FloatingIpName::new("public").unwrap(),
-            addresses: vec!["127.0.0.10:8080".parse().unwrap(), "[::1]:80".parse().unwrap()],
+            addresses: vec![
+                "127.0.0.10:8080".parse().unwrap(),
+                "[::1]:80".parse().unwrap(),
+            ],
             interface: None,
             token: Token::new(1, 7),
         };
         let frames = [
-            Frame::Hello { incarnation: Incarnation(9) },
+            Frame::Hello {
+                incarnation: Incarnation(9),
+            },
             Frame::Holding {
                 holding,
                 until: BootTime(Duration::from_nanos(123_456_789)),
                 slack: Duration::from_millis(20),
             },
-            Frame::Released { ip: FloatingIpName::new("public").unwrap(), token: Token::new(1, 7) },
+            Frame::Released {
+                ip: FloatingIpName::new("public").unwrap(),
+                token: Token::new(1, 7),
+            },
             Frame::Alive,
             Frame::Complete,
         ];
@@ -173,14 +223,31 @@ mod tests {
 
     fn every_kind() -> Vec<Vec<u8>> {
         let ip = FloatingIpName::new("public").unwrap();
-        let addresses = vec!["127.0.0.10:80".parse().unwrap(), "[::1]:443".parse().unwrap()];
+        let addresses = vec![
+            "127.0.0.10:80".parse().unwrap(),
+            "[::1]:443".parse().unwrap(),
+        ];
         let token = Token::new(3, 7);
         let interface = Some(InterfaceName::new("eth0").unwrap());
-        let holding = HeldAddress { ip: ip.clone(), addresses, interface, token };
-        let (until, slack) = (BootTime(Duration::from_secs(1_000)), Duration::from_millis(20));
+        let holding = HeldAddress {
+            ip: ip.clone(),
+            addresses,
+            interface,
+            token,
+        };
+        let (until, slack) = (
+            BootTime(Duration::from_secs(1_000)),
+            Duration::from_millis(20),
+        );
         let frames = [
-            Frame::Hello { incarnation: Incarnation(9) },
-            Frame::Holding { holding, until, slack },
+            Frame::Hello {
+                incarnation: Incarnation(9),
+            },
+            Frame::Holding {
+                holding,
+                until,
+                slack,
+            },
             Frame::Released { ip, token },
             Frame::Alive,
             Frame::Complete,

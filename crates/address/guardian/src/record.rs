@@ -82,8 +82,15 @@ impl Record {
     /// Opens the file, and returns the processes that the previous guardian watched.
     pub(super) fn open(data: &Path) -> io::Result<(Self, Vec<ProcessRecord>)> {
         let path = data.join(FILE);
-        let file = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
-        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .read(true)
+            .write(true)
+            .open(path)?;
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?
+            .trim()
+            .to_owned();
         let mut bytes = Vec::new();
         (&file).take(BYTES_MAX).read_to_end(&mut bytes)?;
         let incarnations = match read(&bytes) {
@@ -96,7 +103,12 @@ impl Record {
             }
         };
         // A single write, so that a kill cannot leave a partial record.
-        Ok((Self::start(boot, &incarnations, move |bytes| file.write_all_at(bytes, 0))?, incarnations))
+        Ok((
+            Self::start(boot, &incarnations, move |bytes| {
+                file.write_all_at(bytes, 0)
+            })?,
+            incarnations,
+        ))
     }
 
     fn start(
@@ -104,37 +116,63 @@ impl Record {
         incarnations: &[ProcessRecord],
         write: impl Fn(&[u8]) -> io::Result<()> + Send + 'static,
     ) -> io::Result<Self> {
-        let incarnations =
-            incarnations.iter().map(|recorded| (recorded.incarnation, Arc::new(recorded.clone()))).collect();
-        let (content, newest) = watch::channel(RecordContent { version: 0, incarnations });
+        let incarnations = incarnations
+            .iter()
+            .map(|recorded| (recorded.incarnation, Arc::new(recorded.clone())))
+            .collect();
+        let (content, newest) = watch::channel(RecordContent {
+            version: 0,
+            incarnations,
+        });
         let ((wake, woken), (done, written)) = (sync_channel(1), watch::channel(0));
-        thread::Builder::new().name("record".to_owned()).stack_size(STACK_BYTES).spawn(move || {
-            raise_thread_priority();
-            for () in woken {
-                let RecordContent { version, incarnations } = newest.borrow().clone();
-                if let Err(error) = write(&bytes(&boot, incarnations.values().map(Arc::as_ref))) {
-                    tracing::warn!(%error, "writing the record for a later guardian failed");
+        thread::Builder::new()
+            .name("record".to_owned())
+            .stack_size(STACK_BYTES)
+            .spawn(move || {
+                raise_thread_priority();
+                for () in woken {
+                    let RecordContent {
+                        version,
+                        incarnations,
+                    } = newest.borrow().clone();
+                    if let Err(error) = write(&bytes(&boot, incarnations.values().map(Arc::as_ref)))
+                    {
+                        tracing::warn!(%error, "writing the record for a later guardian failed");
+                    }
+                    done.send_replace(version);
                 }
-                done.send_replace(version);
-            }
-        })?;
-        Ok(Self { content, wake, written })
+            })?;
+        Ok(Self {
+            content,
+            wake,
+            written,
+        })
     }
 
     /// Whether the record has an incarnation.
     pub(super) fn has(&self, incarnation: Incarnation) -> bool {
-        self.content.borrow().incarnations.contains_key(&incarnation)
+        self.content
+            .borrow()
+            .incarnations
+            .contains_key(&incarnation)
     }
 
     /// Waits until the changes so far are written.
     pub(super) async fn flush(&self) {
         let version = self.content.borrow().version;
-        drop(self.written.clone().wait_for(|written| *written >= version).await);
+        drop(
+            self.written
+                .clone()
+                .wait_for(|written| *written >= version)
+                .await,
+        );
     }
 
     /// Records an incarnation and its current addresses.
     pub(super) fn put(&self, recorded: ProcessRecord) {
-        self.change(|incarnations| drop(incarnations.insert(recorded.incarnation, Arc::new(recorded))));
+        self.change(|incarnations| {
+            drop(incarnations.insert(recorded.incarnation, Arc::new(recorded)))
+        });
     }
 
     /// Removes an incarnation that has exited and whose addresses are free.
@@ -160,15 +198,28 @@ fn bytes<'l>(boot: &str, incarnations: impl Iterator<Item = &'l ProcessRecord>) 
             .held
             .iter()
             .flat_map(|(holding, until, slack)| {
-                encode(&Frame::Holding { holding: holding.clone(), until: *until, slack: *slack })
+                encode(&Frame::Holding {
+                    holding: holding.clone(),
+                    until: *until,
+                    slack: *slack,
+                })
             })
             .collect(),
     });
-    with_header(&Wire { boot: boot.to_owned(), incarnations: incarnations.collect() }.encode_to_vec())
+    with_header(
+        &Wire {
+            boot: boot.to_owned(),
+            incarnations: incarnations.collect(),
+        }
+        .encode_to_vec(),
+    )
 }
 
 fn with_header(body: &[u8]) -> Vec<u8> {
-    let mut bytes = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
+    let mut bytes = u32::try_from(body.len())
+        .unwrap_or(u32::MAX)
+        .to_le_bytes()
+        .to_vec();
     bytes.extend_from_slice(&crc32c::crc32c(body).to_le_bytes());
     bytes.extend_from_slice(body);
     bytes
@@ -185,7 +236,14 @@ fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
     let incarnations = wire.incarnations.into_iter().map(|recorded| {
         let (mut frames, mut held) = (recorded.held, Vec::new());
         while let Some(frame) = decode(&mut frames).ok()? {
-            let Frame::Holding { holding, until, slack } = frame else { return None };
+            let Frame::Holding {
+                holding,
+                until,
+                slack,
+            } = frame
+            else {
+                return None;
+            };
             held.push((holding, until, slack));
         }
         Some(ProcessRecord {
@@ -214,7 +272,12 @@ mod tests {
         };
         let until = BootTime(Duration::from_millis(1_234));
         let held = vec![(holding(1), until, Duration::from_millis(20)); 2];
-        ProcessRecord { incarnation: Incarnation(incarnation), pid: 77, started: 99, held }
+        ProcessRecord {
+            incarnation: Incarnation(incarnation),
+            pid: 77,
+            started: 99,
+            held,
+        }
     }
 
     #[tokio::test]
@@ -224,7 +287,11 @@ mod tests {
         let record = Record::start("boot".to_owned(), &[], write).unwrap();
         (1..=1_000).for_each(|incarnation| record.put(process(incarnation)));
         (1..1_000).for_each(|incarnation| record.remove(Incarnation(incarnation)));
-        assert!(tokio::time::timeout(Duration::from_millis(20), record.flush()).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_millis(20), record.flush())
+                .await
+                .is_err()
+        );
         drop(record);
         let writes: Vec<_> = writes.iter().collect();
         assert!(writes.len() <= 2, "only the newest content waits");
@@ -247,7 +314,10 @@ mod tests {
     #[test]
     fn a_corrupt_record_or_one_from_another_boot_is_ignored() {
         let noted = bytes("this boot", [process(3)].iter());
-        assert_eq!(read(&noted), Some(("this boot".to_owned(), vec![process(3)])));
+        assert_eq!(
+            read(&noted),
+            Some(("this boot".to_owned(), vec![process(3)]))
+        );
         for at in 0..noted.len() {
             let mut flipped = noted.clone();
             flipped[at] ^= 1;

@@ -43,16 +43,26 @@ fn ip() -> FloatingIpName {
 /// Not a test: the main function of the child process, which holds an address and may renew its lease.
 #[test]
 fn child_that_holds() {
-    let Ok(arguments) = std::env::var(CHILD) else { return };
+    let Ok(arguments) = std::env::var(CHILD) else {
+        return;
+    };
     let (data, rest) = arguments.split_once('|').unwrap();
     let (address, mode) = rest.split_once('|').unwrap();
     let address: SocketAddr = address.parse().unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let client = connected(|| GuardianClient::connect(Path::new(data), Incarnation(7))).await;
         let provider = Loopback::new(address.ip(), &[address.port()], |_| Arc::new(NullAcceptor));
         let token = Token::new(1, 5);
-        let holding = || HeldAddress { ip: ip(), addresses: vec![address], interface: None, token };
+        let holding = || HeldAddress {
+            ip: ip(),
+            addresses: vec![address],
+            interface: None,
+            token,
+        };
         let (lease, slack) = match mode {
             "lasting" => (Duration::from_hours(1), SLACK),
             "long" | "again" => (LONG_LEASE, LONG_SLACK),
@@ -65,12 +75,15 @@ fn child_that_holds() {
         loop {
             tokio::time::sleep(Duration::from_millis(50)).await;
             match mode {
-                "renewed" => client.holding(holding(), boot_now() + lease, SLACK).unwrap(),
+                "renewed" => client
+                    .holding(holding(), boot_now() + lease, SLACK)
+                    .unwrap(),
                 "again" => {
                     // The connection breaks, the process reconnects, and then it hangs.
                     let held = [(holding(), until, slack)];
                     drop(client);
-                    let line = connected(|| GuardianClient::dial(Path::new(data), Incarnation(7))).await;
+                    let line =
+                        connected(|| GuardianClient::dial(Path::new(data), Incarnation(7))).await;
                     let _new = line.begin(held).unwrap();
                     println!("hangs");
                     std::thread::sleep(Duration::from_secs(60));
@@ -104,12 +117,22 @@ impl HolderProcess {
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let until = lines.find_map(|line| line.unwrap().split_once("holding until ")?.1.parse().ok());
-        Self { child, lines, until: BootTime(Duration::from_nanos(until.expect("the child ended early"))) }
+        let until =
+            lines.find_map(|line| line.unwrap().split_once("holding until ")?.1.parse().ok());
+        Self {
+            child,
+            lines,
+            until: BootTime(Duration::from_nanos(until.expect("the child ended early"))),
+        }
     }
 
     fn expect_line(&mut self, wanted: &str) {
-        assert!(self.lines.by_ref().any(|line| line.unwrap().contains(wanted)), "the child ended early");
+        assert!(
+            self.lines
+                .by_ref()
+                .any(|line| line.unwrap().contains(wanted)),
+            "the child ended early"
+        );
     }
 
     fn signal(&self, signal: rustix::process::Signal) {
@@ -135,10 +158,18 @@ struct GuardianFixture {
 impl GuardianFixture {
     async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
-        let (heard, stop) = (Arc::new(ReleaseRecorder::default()), CancellationToken::new());
+        let (heard, stop) = (
+            Arc::new(ReleaseRecorder::default()),
+            CancellationToken::new(),
+        );
         let guardian = begin(data.path(), &heard, &stop);
         until(SOON, || socket_path(data.path()).exists()).await;
-        Self { data, heard, stop, guardian }
+        Self {
+            data,
+            heard,
+            stop,
+            guardian,
+        }
     }
 
     /// Stops the guardian and all its tasks.
@@ -158,8 +189,14 @@ impl GuardianFixture {
     }
 }
 
-fn begin(data: &Path, heard: &Arc<ReleaseRecorder>, stop: &CancellationToken) -> tokio::task::JoinHandle<()> {
-    let config = GuardianConfig { data: data.to_owned() };
+fn begin(
+    data: &Path,
+    heard: &Arc<ReleaseRecorder>,
+    stop: &CancellationToken,
+) -> tokio::task::JoinHandle<()> {
+    let config = GuardianConfig {
+        data: data.to_owned(),
+    };
     let (releases, stopped) = (Arc::clone(heard), stop.clone());
     tokio::spawn(async move { run(&config, releases, stopped).await.unwrap() })
 }
@@ -179,7 +216,10 @@ async fn connected<T, F: Future<Output = Result<T, GuardianError>>>(connect: imp
 async fn until(timeout: Duration, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + timeout;
     while !condition() {
-        assert!(Instant::now() < deadline, "did not come true within {timeout:?}");
+        assert!(
+            Instant::now() < deadline,
+            "did not come true within {timeout:?}"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -195,7 +235,14 @@ async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
     assert!(!address_is_free(address).unwrap());
     holder.signal(rustix::process::Signal::KILL);
     let (ended, _) = guarded.ended(SOON).await;
-    assert_eq!(ended, EndedToken { ip: ip(), token: Token::new(1, 5), incarnation: Incarnation(7) });
+    assert_eq!(
+        ended,
+        EndedToken {
+            ip: ip(),
+            token: Token::new(1, 5),
+            incarnation: Incarnation(7)
+        }
+    );
     assert!(address_is_free(address).unwrap());
     guarded.stop.cancel();
     assert_eq!(guarded.heard.0.lock().len(), 1);
@@ -214,14 +261,20 @@ async fn a_frozen_holder_is_killed_before_its_lease_expires() {
         holder.until
     );
     let status = holder.child.wait().unwrap();
-    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9));
+    assert_eq!(
+        std::os::unix::process::ExitStatusExt::signal(&status),
+        Some(9)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_live_holder_with_an_expired_lease_is_killed() {
     let guarded = GuardianFixture::start().await;
-    let mut holder =
-        HolderProcess::start(guarded.data.path(), "127.44.7.3:8180".parse().unwrap(), "not-renewed");
+    let mut holder = HolderProcess::start(
+        guarded.data.path(),
+        "127.44.7.3:8180".parse().unwrap(),
+        "not-renewed",
+    );
     guarded.ended(SOON).await;
     assert!(!holder.child.wait().unwrap().success());
 }
@@ -232,7 +285,11 @@ async fn a_restarted_guardian_kills_a_hung_holder() {
         return;
     }
     let mut guarded = GuardianFixture::start().await;
-    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.5:8180".parse().unwrap(), "renewed");
+    let mut holder = HolderProcess::start(
+        guarded.data.path(),
+        "127.44.7.5:8180".parse().unwrap(),
+        "renewed",
+    );
     holder.signal(rustix::process::Signal::STOP);
     guarded.end().await;
     guarded.begin_again();
@@ -244,7 +301,10 @@ async fn a_restarted_guardian_kills_a_hung_holder() {
         status = holder.child.try_wait().unwrap();
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    assert_eq!(status.and_then(|status| std::os::unix::process::ExitStatusExt::signal(&status)), Some(9));
+    assert_eq!(
+        status.and_then(|status| std::os::unix::process::ExitStatusExt::signal(&status)),
+        Some(9)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -253,48 +313,80 @@ async fn a_restarted_guardian_reports_a_missed_exit() {
         return;
     }
     let mut guarded = GuardianFixture::start().await;
-    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.6:8180".parse().unwrap(), "lasting");
+    let mut holder = HolderProcess::start(
+        guarded.data.path(),
+        "127.44.7.6:8180".parse().unwrap(),
+        "lasting",
+    );
     // The record contains the name of the address in clear text.
     let record = guarded.data.path().join("guardian.record");
-    let noted = || std::fs::read(&record).unwrap().windows(6).any(|bytes| bytes == b"public");
+    let noted = || {
+        std::fs::read(&record)
+            .unwrap()
+            .windows(6)
+            .any(|bytes| bytes == b"public")
+    };
     until(SOON, noted).await;
     guarded.end().await;
     holder.signal(rustix::process::Signal::KILL);
     holder.child.wait().unwrap();
     guarded.begin_again();
     let (ended, _) = guarded.ended(SOON).await;
-    assert_eq!((ended.token, ended.incarnation), (Token::new(1, 5), Incarnation(7)));
+    assert_eq!(
+        (ended.token, ended.incarnation),
+        (Token::new(1, 5), Incarnation(7))
+    );
 
     guarded.end().await;
     guarded.begin_again();
     // The guardian listens only after it has read the previous record.
     let socket = socket_path(guarded.data.path());
-    until(SOON, || std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
+    until(SOON, || {
+        std::os::unix::net::UnixStream::connect(&socket).is_ok()
+    })
+    .await;
     assert_eq!(guarded.heard.0.lock().len(), 1, "it is reported once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_connection_inherits_the_held_addresses() {
     let guarded = GuardianFixture::start().await;
-    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.7:8180".parse().unwrap(), "again");
+    let mut holder = HolderProcess::start(
+        guarded.data.path(),
+        "127.44.7.7:8180".parse().unwrap(),
+        "again",
+    );
     holder.expect_line("hangs");
     let (ended, at) = guarded.ended(SOON).await;
     assert_eq!(ended.token, Token::new(1, 5));
-    assert!(at < holder.until + LONG_SLACK, "a next owner may have begun");
+    assert!(
+        at < holder.until + LONG_SLACK,
+        "a next owner may have begun"
+    );
     assert_eq!(guarded.heard.0.lock().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_released_is_not_killed() {
     let guarded = GuardianFixture::start().await;
-    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.4:8180".parse().unwrap(), "let-go");
+    let mut holder = HolderProcess::start(
+        guarded.data.path(),
+        "127.44.7.4:8180".parse().unwrap(),
+        "let-go",
+    );
     holder.expect_line("let go");
     tokio::time::sleep(LEASE + 3 * SLACK).await;
-    assert!(holder.child.try_wait().unwrap().is_none(), "it was killed although it holds no address");
+    assert!(
+        holder.child.try_wait().unwrap().is_none(),
+        "it was killed although it holds no address"
+    );
     holder.signal(rustix::process::Signal::KILL);
     holder.child.wait().unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(guarded.heard.0.lock().is_empty(), "no address was held, so no token ended");
+    assert!(
+        guarded.heard.0.lock().is_empty(),
+        "no address was held, so no token ended"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -303,13 +395,28 @@ async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
         return;
     }
     let guarded = GuardianFixture::start().await;
-    let config = GuardianConfig { data: guarded.data.path().to_owned() };
-    let second = run(&config, Arc::new(ReleaseRecorder::default()), CancellationToken::new()).await;
-    assert!(matches!(second, Err(GuardianError::AlreadyGuarded { .. })), "{second:?}");
+    let config = GuardianConfig {
+        data: guarded.data.path().to_owned(),
+    };
+    let second = run(
+        &config,
+        Arc::new(ReleaseRecorder::default()),
+        CancellationToken::new(),
+    )
+    .await;
+    assert!(
+        matches!(second, Err(GuardianError::AlreadyGuarded { .. })),
+        "{second:?}"
+    );
     let client = connected(|| GuardianClient::connect(guarded.data.path(), Incarnation(1))).await;
     client
         .holding(
-            HeldAddress { ip: ip(), addresses: Vec::new(), interface: None, token: Token::new(1, 1) },
+            HeldAddress {
+                ip: ip(),
+                addresses: Vec::new(),
+                interface: None,
+                token: Token::new(1, 1),
+            },
             boot_now(),
             Duration::from_hours(1),
         )
@@ -317,12 +424,23 @@ async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
 
     let empty = tempfile::tempdir().unwrap();
     let absent = GuardianClient::connect(empty.path(), Incarnation(1)).await;
-    assert!(absent.is_err_and(|error| error.retryable() && error.to_string().contains("twinsite guardian")));
+    assert!(
+        absent.is_err_and(
+            |error| error.retryable() && error.to_string().contains("twinsite guardian")
+        )
+    );
     drop(std::os::unix::net::UnixListener::bind(socket_path(empty.path())).unwrap()); // a stale socket
     let stop = CancellationToken::new();
-    let (config, stopped) = (GuardianConfig { data: empty.path().to_owned() }, stop.clone());
+    let (config, stopped) = (
+        GuardianConfig {
+            data: empty.path().to_owned(),
+        },
+        stop.clone(),
+    );
     let guardian =
-        tokio::spawn(async move { run(&config, Arc::new(ReleaseRecorder::default()), stopped).await });
+        tokio::spawn(
+            async move { run(&config, Arc::new(ReleaseRecorder::default()), stopped).await },
+        );
     let client = connected(|| GuardianClient::connect(empty.path(), Incarnation(1))).await;
     stop.cancel();
     guardian.await.unwrap().unwrap();

@@ -35,7 +35,12 @@ impl WatchedProcess {
         timeout: Duration,
     ) -> Self {
         let heard_by = Some(now + timeout);
-        let mut watched = Self { alive_at: now, spared_until: now + spared, heard_by, ..Self::default() };
+        let mut watched = Self {
+            alive_at: now,
+            spared_until: now + spared,
+            heard_by,
+            ..Self::default()
+        };
         for (holding, until, slack) in held {
             watched.holding(holding, until, slack);
         }
@@ -67,12 +72,18 @@ impl WatchedProcess {
 
     /// Whether there are addresses, and the kernel can block them all. Any other is free only when its sockets are closed.
     pub(super) fn can_be_blocked(&self) -> bool {
-        !self.held.is_empty() && self.held.values().all(|held| held.holding.interface.is_some())
+        !self.held.is_empty()
+            && self
+                .held
+                .values()
+                .all(|held| held.holding.interface.is_some())
     }
 
     /// Whether the process is known to hold exactly this address.
     pub(super) fn has(&self, holding: &HeldAddress) -> bool {
-        self.held.get(&holding.ip).is_some_and(|held| held.holding == *holding)
+        self.held
+            .get(&holding.ip)
+            .is_some_and(|held| held.holding == *holding)
     }
 
     /// Records that an address is held until `until`. For the same token and connection, only a later deadline counts.
@@ -85,17 +96,29 @@ impl WatchedProcess {
                 held.holding.addresses = holding.addresses;
                 // A reconnecting process may have released the address and taken it again, with an earlier deadline.
                 let is_reconnecting = self.reported.is_some();
-                held.until = if is_reconnecting { until } else { held.until.max(until) };
+                held.until = if is_reconnecting {
+                    until
+                } else {
+                    held.until.max(until)
+                };
                 held.slack = slack;
             }
             Some(held) if held.holding.token > holding.token => {}
-            _ => drop(self.held.insert(holding.ip.clone(), LeaseEntry { holding, until, slack })),
+            _ => drop(self.held.insert(
+                holding.ip.clone(),
+                LeaseEntry {
+                    holding,
+                    until,
+                    slack,
+                },
+            )),
         }
     }
 
     /// Records that an address was released.
     pub(super) fn released(&mut self, ip: &FloatingIpName, token: Token) {
-        self.held.retain(|name, held| name != ip || held.holding.token > token);
+        self.held
+            .retain(|name, held| name != ip || held.holding.token > token);
     }
 
     /// Whether the process must be killed now: it is silent shortly before its lease expires, or still holds
@@ -118,15 +141,24 @@ impl WatchedProcess {
         let quiet = |held: &LeaseEntry| {
             let to_ending = held.until.since(now + held.slack);
             // Near the deadline, check the heartbeat frequently.
-            if to_ending.is_zero() { held.slack / 8 } else { to_ending.min(held.slack) }
+            if to_ending.is_zero() {
+                held.slack / 8
+            } else {
+                to_ending.min(held.slack)
+            }
         };
-        let unheard = self.heard_by.map(|by| by.since(now).max(Duration::from_millis(1)));
+        let unheard = self
+            .heard_by
+            .map(|by| by.since(now).max(Duration::from_millis(1)));
         self.held.values().map(quiet).chain(unheard).min()
     }
 
     /// Returns the held addresses with their deadlines.
     pub(super) fn held(&self) -> Vec<LeasedAddress> {
-        self.held.values().map(|held| (held.holding.clone(), held.until, held.slack)).collect()
+        self.held
+            .values()
+            .map(|held| (held.holding.clone(), held.until, held.slack))
+            .collect()
     }
 
     /// Returns the addresses held at exit.
@@ -159,13 +191,19 @@ mod tests {
         let mut watched = WatchedProcess::default();
         watched.holding(holding(1), at(1_000), SLACK);
         watched.alive(at(900));
-        assert!(!watched.must_kill(at(979)), "silent for long, but the lease runs");
+        assert!(
+            !watched.must_kill(at(979)),
+            "silent for long, but the lease runs"
+        );
         assert!(watched.must_kill(at(980)));
         watched.alive(at(975));
         assert!(!watched.must_kill(at(980)));
         watched.alive(at(1_005));
         assert!(!watched.must_kill(at(1_009)));
-        assert!(watched.must_kill(at(1_010)), "half a slack after the end, no holder is excused");
+        assert!(
+            watched.must_kill(at(1_010)),
+            "half a slack after the end, no holder is excused"
+        );
     }
 
     #[test]
@@ -175,9 +213,15 @@ mod tests {
         watched.holding(holding(2), at(1_500), SLACK);
         watched.holding(holding(2), at(900), SLACK);
         watched.holding(holding(1), at(100), SLACK);
-        assert!(!watched.must_kill(at(1_400)), "neither an older end nor an older token counts");
+        assert!(
+            !watched.must_kill(at(1_400)),
+            "neither an older end nor an older token counts"
+        );
         watched.released(&holding(1).ip, Token::new(1, 1));
-        assert!(watched.must_kill(at(1_600)), "the release of an older token does not let the newer go");
+        assert!(
+            watched.must_kill(at(1_600)),
+            "the release of an older token does not let the newer go"
+        );
         watched.released(&holding(2).ip, Token::new(1, 2));
         assert!(!watched.must_kill(at(1_600)));
         assert_eq!(watched.next_check_in(at(1_600)), None);
@@ -187,14 +231,22 @@ mod tests {
     fn a_recorded_process_gets_a_grace_period_to_reconnect() {
         let held = vec![(holding(2), at(100), SLACK)];
         let recorded = |held| {
-            WatchedProcess::recorded(held, at(1_000), Duration::from_millis(200), Duration::from_secs(1))
+            WatchedProcess::recorded(
+                held,
+                at(1_000),
+                Duration::from_millis(200),
+                Duration::from_secs(1),
+            )
         };
         let mut watched = recorded(held.clone());
         assert!(!watched.must_kill(at(1_199)));
         assert!(watched.must_kill(at(1_200)));
         watched.reconnected();
         watched.complete();
-        assert!(!watched.must_kill(at(1_200)), "it released while no guardian listened");
+        assert!(
+            !watched.must_kill(at(1_200)),
+            "it released while no guardian listened"
+        );
 
         let mut watched = recorded(held);
         watched.reconnected();
@@ -206,8 +258,14 @@ mod tests {
 
         let unheard = recorded(Vec::new());
         assert!(!unheard.must_kill(at(1_999)));
-        assert!(unheard.must_kill(at(2_000)), "it hangs, and its addresses may be unknown");
-        assert_eq!(unheard.next_check_in(at(1_400)), Some(Duration::from_millis(600)));
+        assert!(
+            unheard.must_kill(at(2_000)),
+            "it hangs, and its addresses may be unknown"
+        );
+        assert_eq!(
+            unheard.next_check_in(at(1_400)),
+            Some(Duration::from_millis(600))
+        );
     }
 
     #[test]
@@ -227,7 +285,10 @@ mod tests {
         let mut watched = WatchedProcess::default();
         watched.holding(holding(1), at(1_000), SLACK);
         assert_eq!(watched.next_check_in(at(0)), Some(SLACK));
-        assert_eq!(watched.next_check_in(at(975)), Some(Duration::from_millis(5)));
+        assert_eq!(
+            watched.next_check_in(at(975)),
+            Some(Duration::from_millis(5))
+        );
         assert!(watched.next_check_in(at(985)).unwrap() < Duration::from_millis(5));
     }
 }

@@ -37,7 +37,13 @@ impl RequestBudgets {
 
     /// Returns the budget of one rate limit. `name` is equal on all nodes that share the limit, and is no secret.
     pub(super) fn budget(&self, name: String, requests: u32, window: Duration) -> Budget {
-        Budget { budgets: self.clone(), sender: fastrand::u64(..), name, requests, window }
+        Budget {
+            budgets: self.clone(),
+            sender: fastrand::u64(..),
+            name,
+            requests,
+            window,
+        }
     }
 }
 
@@ -83,7 +89,10 @@ impl Budget {
         let (log, now) = (self.budgets.lock(), wall_now());
         let pause = log.paused_for(&self.name, now);
         if !pause.is_zero() {
-            return Err(format!("the provider's rate limit allows no request for {} s", pause.as_secs() + 1));
+            return Err(format!(
+                "the provider's rate limit allows no request for {} s",
+                pause.as_secs() + 1
+            ));
         }
         let used = log.used(&self.name, self.window, now);
         let is_share_used = priority == Priority::Background
@@ -115,7 +124,9 @@ impl Budget {
 
     /// Stops the requests of all nodes for a time, because the provider has rejected one.
     pub(super) fn pause(&self, duration: Duration) {
-        self.budgets.lock().pause(&self.name, wall_now().plus(duration));
+        self.budgets
+            .lock()
+            .pause(&self.name, wall_now().plus(duration));
         metrics::counter!("twinsite_provider_rate_limited_total").increment(1);
         tracing::warn!(
             budget = self.name,
@@ -127,7 +138,11 @@ impl Budget {
 
 /// Returns the time of day.
 pub(super) fn wall_now() -> WallTime {
-    WallTime::default().plus(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    WallTime::default().plus(
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
 }
 
 #[cfg(test)]
@@ -137,10 +152,15 @@ mod tests {
     #[test]
     fn nodes_share_a_limit_and_leave_a_reserve_for_moves() {
         let nodes: Vec<_> = (0..5).map(|_| RequestBudgets::default()).collect();
-        let budgets: Vec<_> =
-            nodes.iter().map(|node| node.budget("a".to_owned(), 60, Duration::from_mins(1))).collect();
+        let budgets: Vec<_> = nodes
+            .iter()
+            .map(|node| node.budget("a".to_owned(), 60, Duration::from_mins(1)))
+            .collect();
         let send_all = |priority| {
-            let admitted = budgets.iter().cycle().take_while(|budget| budget.admit(priority).is_ok());
+            let admitted = budgets
+                .iter()
+                .cycle()
+                .take_while(|budget| budget.admit(priority).is_ok());
             let send = |budget: &&Budget| {
                 budget.spend(priority);
                 let log = budget.budgets.log(wall_now());
@@ -150,31 +170,52 @@ mod tests {
             };
             admitted.inspect(send).count()
         };
-        assert_eq!([Priority::Routine, Priority::Awaited, Priority::Move].map(send_all), [27, 24, 7]);
-        assert!(nodes[0].budget("b".to_owned(), 60, Duration::from_mins(1)).admit(Priority::Routine).is_ok());
+        assert_eq!(
+            [Priority::Routine, Priority::Awaited, Priority::Move].map(send_all),
+            [27, 24, 7]
+        );
+        assert!(
+            nodes[0]
+                .budget("b".to_owned(), 60, Duration::from_mins(1))
+                .admit(Priority::Routine)
+                .is_ok()
+        );
     }
 
     #[test]
     fn background_and_routine_requests_never_block_each_other() {
         let send_all = |priorities: [Priority; 3]| {
-            let budget = RequestBudgets::default().budget("a".to_owned(), 60, Duration::from_mins(1));
+            let budget =
+                RequestBudgets::default().budget("a".to_owned(), 60, Duration::from_mins(1));
             priorities.map(|priority| {
                 std::iter::from_fn(|| budget.admit(priority).ok())
                     .inspect(|()| budget.spend(priority))
                     .count()
             })
         };
-        assert_eq!(send_all([Priority::Background, Priority::Routine, Priority::Awaited]), [15, 12, 24]);
-        assert_eq!(send_all([Priority::Routine, Priority::Background, Priority::Awaited]), [27, 9, 15]);
+        assert_eq!(
+            send_all([Priority::Background, Priority::Routine, Priority::Awaited]),
+            [15, 12, 24]
+        );
+        assert_eq!(
+            send_all([Priority::Routine, Priority::Background, Priority::Awaited]),
+            [27, 9, 15]
+        );
     }
 
     #[test]
     fn a_pause_reaches_the_other_nodes() {
         let (one, other) = (RequestBudgets::default(), RequestBudgets::default());
-        let budget = |node: &RequestBudgets| node.budget("a".to_owned(), 60, Duration::from_mins(1));
+        let budget =
+            |node: &RequestBudgets| node.budget("a".to_owned(), 60, Duration::from_mins(1));
         budget(&one).pause(Duration::from_secs(38));
         assert!(budget(&other).admit(Priority::Move).is_ok());
         other.merge(&one.log(wall_now()));
-        assert!(budget(&other).admit(Priority::Move).unwrap_err().contains("no request for 3"));
+        assert!(
+            budget(&other)
+                .admit(Priority::Move)
+                .unwrap_err()
+                .contains("no request for 3")
+        );
     }
 }

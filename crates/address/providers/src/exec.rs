@@ -44,7 +44,11 @@ impl ExecClient {
 
     /// Returns the API for one address.
     pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
-        Arc::new(Route { config: Arc::clone(&self.0), to, accepted: PendingCall::default() })
+        Arc::new(Route {
+            config: Arc::clone(&self.0),
+            to,
+            accepted: PendingCall::default(),
+        })
     }
 
     /// Adds or removes values of TXT records, given as name and value. A removal continues after an error.
@@ -62,14 +66,26 @@ impl ExecClient {
     /// Asks the program to add or remove one value of a TXT record. Exit code 0 means success.
     async fn set_txt_value(&self, name: &str, value: &str, is_present: bool) -> Result<(), String> {
         let action = if is_present { "add" } else { "remove" };
-        let request =
-            serde_json::json!({ "version": VERSION, "action": action, "name": name, "value": value });
-        let ExecConfig { program, arguments, timeout } = &*self.0;
-        match run(program, arguments, format!("{request}\n").into_bytes(), *timeout, None).await {
+        let request = serde_json::json!({ "version": VERSION, "action": action, "name": name, "value": value });
+        let ExecConfig {
+            program,
+            arguments,
+            timeout,
+        } = &*self.0;
+        match run(
+            program,
+            arguments,
+            format!("{request}\n").into_bytes(),
+            *timeout,
+            None,
+        )
+        .await
+        {
             Ok(_) => Ok(()),
-            Err(RunError::NotStarted(why) | RunError::Badly(why)) => {
-                Err(format!("the TXT record `{name}` cannot be changed: {}: {why}", program.display()))
-            }
+            Err(RunError::NotStarted(why) | RunError::Badly(why)) => Err(format!(
+                "the TXT record `{name}` cannot be changed: {}: {why}",
+                program.display()
+            )),
         }
     }
 }
@@ -139,7 +155,10 @@ impl Route {
             address: self.to.address.to_string(),
             moved: self.to.prefix(),
             servers: servers
-                .map(|on| ServerEntry { node: on.name.as_str(), server: on.server.as_str() })
+                .map(|on| ServerEntry {
+                    node: on.name.as_str(),
+                    server: on.server.as_str(),
+                })
                 .collect(),
             to: None,
             errand: None,
@@ -159,13 +178,22 @@ impl Route {
             .map_err(|error| RoutedError::Refused(with_program(&error.to_string())))?;
         line.push(b'\n');
         let timeout = Duration::from_millis(question.within_ms);
-        let output = match run(&self.config.program, &self.config.arguments, line, timeout, until).await {
+        let output = match run(
+            &self.config.program,
+            &self.config.arguments,
+            line,
+            timeout,
+            until,
+        )
+        .await
+        {
             Ok(output) => output,
             Err(RunError::NotStarted(why)) => return Err(RoutedError::Refused(with_program(&why))),
             Err(RunError::Badly(why)) => return Err(RoutedError::Unanswered(with_program(&why))),
         };
-        let answer: ExecResponse = serde_json::from_slice(&output)
-            .map_err(|error| RoutedError::Unanswered(with_program(&format!("invalid response: {error}"))))?;
+        let answer: ExecResponse = serde_json::from_slice(&output).map_err(|error| {
+            RoutedError::Unanswered(with_program(&format!("invalid response: {error}")))
+        })?;
         if answer.version != VERSION {
             let why = format!(
                 "the response has protocol version {}, but twinsite uses version {VERSION}",
@@ -177,13 +205,18 @@ impl Route {
     }
 
     async fn read_routing(&self) -> Result<Routing, RoutedError> {
-        let answer = self.call(&self.request("routing", self.config.timeout), None).await?;
+        let answer = self
+            .call(&self.request("routing", self.config.timeout), None)
+            .await?;
         let to = answer.routed_to.and_then(|server| self.to.node_on(&server));
         let is_moving = self.accepted.call().is_some_and(|call| to != Some(call.to));
         if !is_moving {
             self.accepted.clear();
         }
-        Ok(Routing { to, busy: answer.busy || is_moving })
+        Ok(Routing {
+            to,
+            busy: answer.busy || is_moving,
+        })
     }
 
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
@@ -191,7 +224,10 @@ impl Route {
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
         let timeout = until.since(boot_now()).min(self.config.timeout);
         let question = ExecRequest {
-            to: Some(ServerEntry { node: target.name.as_str(), server: target.server.as_str() }),
+            to: Some(ServerEntry {
+                node: target.name.as_str(),
+                server: target.server.as_str(),
+            }),
             errand: Some(call.id.0),
             token: Some(call.token.to_string()),
             ..self.request("route", timeout)
@@ -202,22 +238,35 @@ impl Route {
         );
         let answer = self.call(&question, Some(until)).await?;
         match (answer.refused, answer.accepted) {
-            (Some(why), _) => Err(RoutedError::Refused(format!("{}: {why}", self.config.program.display()))),
+            (Some(why), _) => Err(RoutedError::Refused(format!(
+                "{}: {why}",
+                self.config.program.display()
+            ))),
             (None, true) => {
                 self.accepted.begin(call.to, (), ROUTED_TIMEOUT);
                 Ok(())
             }
             (None, false) => {
                 let why = "the response contains neither `accepted` nor `refused`";
-                Err(RoutedError::Unanswered(format!("{}: {why}", self.config.program.display())))
+                Err(RoutedError::Unanswered(format!(
+                    "{}: {why}",
+                    self.config.program.display()
+                )))
             }
         }
     }
 
     async fn findings(&self) -> Vec<String> {
-        match self.call(&self.request("check", self.config.timeout), None).await {
+        match self
+            .call(&self.request("check", self.config.timeout), None)
+            .await
+        {
             Ok(answer) => answer.findings.into_iter().take(8).collect(),
-            Err(RoutedError::Refused(why) | RoutedError::Unanswered(why) | RoutedError::Deferred(why)) => {
+            Err(
+                RoutedError::Refused(why)
+                | RoutedError::Unanswered(why)
+                | RoutedError::Deferred(why),
+            ) => {
                 vec![why]
             }
         }

@@ -76,14 +76,26 @@ impl HetznerRobot {
     /// See [`TlsSetupError`].
     pub fn new(config: HetznerConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
         let client = Client::new(config, budgets)?;
-        Ok(Self(Arc::new(Account { client, servers: Mutex::default(), moves: Mutex::default() })))
+        Ok(Self(Arc::new(Account {
+            client,
+            servers: Mutex::default(),
+            moves: Mutex::default(),
+        })))
     }
 
     /// Returns the API for one address.
     pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
         let moved = to.prefix();
-        let path = format!("/failover/{}", segment(moved.split('/').next().unwrap_or_default()));
-        Arc::new(Route { account: Arc::clone(&self.0), to: Arc::new(to), path, rejected: Arc::default() })
+        let path = format!(
+            "/failover/{}",
+            segment(moved.split('/').next().unwrap_or_default())
+        );
+        Arc::new(Route {
+            account: Arc::clone(&self.0),
+            to: Arc::new(to),
+            path,
+            rejected: Arc::default(),
+        })
     }
 }
 
@@ -99,10 +111,17 @@ struct Route {
 
 impl Route {
     fn move_state(&self) -> Option<MoveState> {
-        self.account.moves.lock().get(&self.path).cloned().filter(|state| match state {
-            MoveState::Open => true,
-            MoveState::Routed { until, .. } | MoveState::Uncertain { until, .. } => Instant::now() < *until,
-        })
+        self.account
+            .moves
+            .lock()
+            .get(&self.path)
+            .cloned()
+            .filter(|state| match state {
+                MoveState::Open => true,
+                MoveState::Routed { until, .. } | MoveState::Uncertain { until, .. } => {
+                    Instant::now() < *until
+                }
+            })
     }
 
     fn set_move_state(&self, state: Option<MoveState>) {
@@ -114,11 +133,19 @@ impl Route {
     /// Returns a server's identifier for this address: its main IPv4 address, or its IPv6 subnet.
     fn identifier(&self, server: &str) -> Option<String> {
         let is_ipv6 = self.to.address.is_ipv6();
-        if server.parse::<IpAddr>().ok().is_none_or(|server| server.is_ipv6() == is_ipv6) {
+        if server
+            .parse::<IpAddr>()
+            .ok()
+            .is_none_or(|server| server.is_ipv6() == is_ipv6)
+        {
             return Some(server.to_owned());
         }
         let listed = self.listed(server)?;
-        if is_ipv6 { listed.server_ipv6_net } else { listed.server_ip }
+        if is_ipv6 {
+            listed.server_ipv6_net
+        } else {
+            listed.server_ip
+        }
     }
 
     fn listed(&self, server: &str) -> Option<RobotServer> {
@@ -133,7 +160,11 @@ impl Route {
 
     /// Lists the servers if an identifier needs the list and it is still unknown.
     async fn ensure_identifiers(&self, priority: Priority) -> Result<(), CallError> {
-        let is_missing = self.to.servers.iter().any(|on| self.identifier(on.server.as_str()).is_none());
+        let is_missing = self
+            .to
+            .servers
+            .iter()
+            .any(|on| self.identifier(on.server.as_str()).is_none());
         if is_missing && self.account.servers.lock().is_empty() {
             self.list_servers(priority).await?;
         }
@@ -147,18 +178,31 @@ impl Route {
     }
 
     fn node_on(&self, server: &str) -> Option<NodeId> {
-        let is_it = |name: &str| self.identifier(name).is_some_and(|known| is_same(&known, server));
-        self.to.servers.iter().find(|on| is_it(on.server.as_str())).map(|on| on.node)
+        let is_it = |name: &str| {
+            self.identifier(name)
+                .is_some_and(|known| is_same(&known, server))
+        };
+        self.to
+            .servers
+            .iter()
+            .find(|on| is_it(on.server.as_str()))
+            .map(|on| on.node)
     }
 
     async fn read_routing(&self, priority: Priority) -> Result<Routing, RoutedError> {
         self.ensure_identifiers(priority).await?;
         let before = self.move_state();
-        let active = self.account.client.active_server(&self.path, priority).await?;
+        let active = self
+            .account
+            .client
+            .active_server(&self.path, priority)
+            .await?;
         let busy = match before {
             Some(MoveState::Open) => true,
             Some(MoveState::Uncertain { server, .. }) => {
-                let has_arrived = active.as_ref().is_some_and(|active| is_same(active, &server));
+                let has_arrived = active
+                    .as_ref()
+                    .is_some_and(|active| is_same(active, &server));
                 if has_arrived {
                     self.set_move_state(None);
                 }
@@ -166,7 +210,10 @@ impl Route {
             }
             Some(MoveState::Routed { .. }) | None => false,
         };
-        Ok(Routing { to: active.and_then(|server| self.node_on(&server)), busy })
+        Ok(Routing {
+            to: active.and_then(|server| self.node_on(&server)),
+            busy,
+        })
     }
 
     async fn follow(&self) -> Result<Option<Routing>, RoutedError> {
@@ -174,25 +221,40 @@ impl Route {
             Some(MoveState::Open) => Ok(None),
             Some(MoveState::Routed { server, .. }) => {
                 self.set_move_state(None);
-                Ok(Some(Routing { to: self.node_on(&server), busy: false }))
+                Ok(Some(Routing {
+                    to: self.node_on(&server),
+                    busy: false,
+                }))
             }
-            Some(MoveState::Uncertain { .. }) | None => self.read_routing(Priority::Awaited).await.map(Some),
+            Some(MoveState::Uncertain { .. }) | None => {
+                self.read_routing(Priority::Awaited).await.map(Some)
+            }
         }
     }
 
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
-        let target = self.to.server_of(call.to).ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
+        let target = self
+            .to
+            .server_of(call.to)
+            .ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
         // The move itself has not been sent, even if this request fails.
         let listed = self.ensure_identifiers(Priority::Move).await;
         listed.map_err(|error| RoutedError::Deferred(RoutedError::from(error).to_string()))?;
         let server = self.identifier(target.server.as_str());
-        let server = server.ok_or_else(|| RoutedError::Deferred(self.unknown_server(target.node)))?;
-        if let Some((why, _)) = self.rejected.lock().get(&server).filter(|(_, until)| Instant::now() < *until)
+        let server =
+            server.ok_or_else(|| RoutedError::Deferred(self.unknown_server(target.node)))?;
+        if let Some((why, _)) = self
+            .rejected
+            .lock()
+            .get(&server)
+            .filter(|(_, until)| Instant::now() < *until)
         {
             return Err(RoutedError::Deferred(why.clone()));
         }
         if matches!(self.move_state(), Some(MoveState::Open)) {
-            return Err(RoutedError::Deferred("Hetzner has not answered the previous move yet".to_owned()));
+            return Err(RoutedError::Deferred(
+                "Hetzner has not answered the previous move yet".to_owned(),
+            ));
         }
         self.set_move_state(Some(MoveState::Open));
         tracing::info!(ip = %self.to.ip, errand = %call.id, %server, "calling Hetzner to move a floating IP");
@@ -215,10 +277,20 @@ impl Route {
         until: BootTime,
         is_sent: Arc<AtomicBool>,
     ) -> Result<(), RoutedError> {
-        let response = self.account.client.move_to(&self.path, &server, until, is_sent).await;
+        let response = self
+            .account
+            .client
+            .move_to(&self.path, &server, until, is_sent)
+            .await;
         let now = Instant::now();
-        let routed = MoveState::Routed { server: server.clone(), until: now + RESPONSE_LIFETIME };
-        let uncertain = MoveState::Uncertain { server: server.clone(), until: now + UNCERTAIN_FOR };
+        let routed = MoveState::Routed {
+            server: server.clone(),
+            until: now + RESPONSE_LIFETIME,
+        };
+        let uncertain = MoveState::Uncertain {
+            server: server.clone(),
+            until: now + UNCERTAIN_FOR,
+        };
         let (state, result) = match response {
             Ok(Some(active)) if is_same(&active, &server) => (Some(routed), Ok(())),
             Ok(_) => (Some(uncertain), Ok(())),
@@ -226,10 +298,15 @@ impl Route {
             // Another move is in progress.
             Err(error) if error.code() == "FAILOVER_LOCKED" => (Some(uncertain), Err(error.into())),
             Err(error) => {
-                let is_bad_target = matches!(error.code(), "FAILOVER_NEW_SERVER_NOT_FOUND" | "INVALID_INPUT");
+                let is_bad_target = matches!(
+                    error.code(),
+                    "FAILOVER_NEW_SERVER_NOT_FOUND" | "INVALID_INPUT"
+                );
                 let error = RoutedError::from(error);
                 if is_bad_target {
-                    self.rejected.lock().insert(server, (error.to_string(), now + REJECTED_FOR));
+                    self.rejected
+                        .lock()
+                        .insert(server, (error.to_string(), now + REJECTED_FOR));
                 }
                 (error.retryable().then_some(uncertain), Err(error))
             }
@@ -239,7 +316,11 @@ impl Route {
     }
 
     fn unknown_server(&self, node: NodeId) -> String {
-        let kind = if self.to.address.is_ipv6() { "an IPv6 subnet" } else { "an IPv4 address" };
+        let kind = if self.to.address.is_ipv6() {
+            "an IPv6 subnet"
+        } else {
+            "an IPv4 address"
+        };
         self.to.server_of(node).map_or_else(
             || unnamed(node),
             |on| {
@@ -266,7 +347,11 @@ impl Route {
                 || self.identifier(name).is_none()
                 || (is_listed && self.listed(name).is_none())
         };
-        let wrong = self.to.servers.iter().filter(|on| on.is_candidate && is_wrong(on.server.as_str()));
+        let wrong = self
+            .to
+            .servers
+            .iter()
+            .filter(|on| on.is_candidate && is_wrong(on.server.as_str()));
         Some(wrong.map(|on| self.unknown_server(on.node)).collect())
     }
 }

@@ -66,11 +66,19 @@ pub(super) struct SendOptions<'a> {
 
 impl<'a> SendOptions<'a> {
     pub(super) fn within(timeout: Duration) -> Self {
-        Self { timeout, until: None, budget: None, is_sent: Arc::default() }
+        Self {
+            timeout,
+            until: None,
+            budget: None,
+            is_sent: Arc::default(),
+        }
     }
 
     pub(super) fn counted(self, budget: &'a Budget, priority: Priority) -> Self {
-        Self { budget: Some((budget, priority)), ..self }
+        Self {
+            budget: Some((budget, priority)),
+            ..self
+        }
     }
 }
 
@@ -92,15 +100,25 @@ pub(super) struct HttpsClient {
 
 impl HttpsClient {
     /// Trusts the CA certificates in a file, or the system's.
-    pub(super) fn new(endpoint: ProviderEndpoint, authorities: Option<&Path>) -> Result<Self, TlsSetupError> {
+    pub(super) fn new(
+        endpoint: ProviderEndpoint,
+        authorities: Option<&Path>,
+    ) -> Result<Self, TlsSetupError> {
         let mut config = client_config(authorities)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self { endpoint, connector: Arc::new(Connector::persistent()), tls: Arc::new(config) })
+        Ok(Self {
+            endpoint,
+            connector: Arc::new(Connector::persistent()),
+            tls: Arc::new(config),
+        })
     }
 
     /// Returns a client with the same trust settings for another endpoint.
     pub(super) fn at(&self, endpoint: ProviderEndpoint) -> Self {
-        Self { endpoint, ..self.clone() }
+        Self {
+            endpoint,
+            ..self.clone()
+        }
     }
 
     pub(super) const fn endpoint(&self) -> &ProviderEndpoint {
@@ -124,17 +142,26 @@ impl HttpsClient {
             .header(header::HOST, host)
             .header(header::CONNECTION, "close")
             .header(header::ACCEPT, "application/json")
-            .header(header::USER_AGENT, concat!("twinsite/", env!("CARGO_PKG_VERSION")))
+            .header(
+                header::USER_AGENT,
+                concat!("twinsite/", env!("CARGO_PKG_VERSION")),
+            )
             .body(Full::new(body.into()))
             .map_err(|error| HttpsError::NotSent(error.to_string()))?;
-        let SendOptions { timeout, is_sent, .. } = &options;
+        let SendOptions {
+            timeout, is_sent, ..
+        } = &options;
         let answered = tokio::time::timeout(*timeout, self.exchange(request, &options)).await;
         let failed = match answered {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no whole answer within {} ms", timeout.as_millis()),
         };
-        let kind = if is_sent.load(Ordering::Acquire) { HttpsError::Lost } else { HttpsError::NotSent };
+        let kind = if is_sent.load(Ordering::Acquire) {
+            HttpsError::Lost
+        } else {
+            HttpsError::NotSent
+        };
         Err(kind(format!("{}: {failed}", self.endpoint.host())))
     }
 
@@ -143,21 +170,39 @@ impl HttpsClient {
         request: Request<Full<Bytes>>,
         options: &SendOptions<'_>,
     ) -> Result<HttpResponse, ExchangeError> {
-        let (host, SendOptions { timeout, until, budget, is_sent }) = (self.endpoint.host(), options);
+        let (
+            host,
+            SendOptions {
+                timeout,
+                until,
+                budget,
+                is_sent,
+            },
+        ) = (self.endpoint.host(), options);
         let connect = async {
-            let stream = self.connector.connect_tcp(host, self.endpoint.port(), *timeout).await;
+            let stream = self
+                .connector
+                .connect_tcp(host, self.endpoint.port(), *timeout)
+                .await;
             let stream = stream?;
             Ok::<_, ExchangeError>(start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await?)
         };
-        let connected =
-            tokio::time::timeout(until.map_or(*timeout, |until| until.since(boot_now())), connect).await;
+        let connected = tokio::time::timeout(
+            until.map_or(*timeout, |until| until.since(boot_now())),
+            connect,
+        )
+        .await;
         let stream = connected.map_err(|_| ExchangeError::Late)??;
         if let Some((budget, priority)) = budget {
             budget.spend(*priority);
         }
         let line = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
         let (head, body) = fetch(line, request, ANSWER_BYTES_MAX).await?.into_parts();
-        Ok(HttpResponse { status: head.status, headers: head.headers, body })
+        Ok(HttpResponse {
+            status: head.status,
+            headers: head.headers,
+            body,
+        })
     }
 }
 
@@ -175,7 +220,9 @@ enum ExchangeError {
 /// Builds a sensitive header value, which is never printed or stored in an HTTP/2 table.
 pub(super) fn secret_header(value: &str) -> Result<HeaderValue, HttpsError> {
     let mut value = HeaderValue::from_str(value).map_err(|_| {
-        HttpsError::NotSent("a secret contains characters that are invalid in an HTTP header".to_owned())
+        HttpsError::NotSent(
+            "a secret contains characters that are invalid in an HTTP header".to_owned(),
+        )
     })?;
     value.set_sensitive(true);
     Ok(value)

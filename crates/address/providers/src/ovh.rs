@@ -67,7 +67,10 @@ impl OvhClient {
     ///
     /// See [`TlsSetupError`].
     pub fn new(config: OvhClientConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
-        Ok(Self { client: Arc::new(Client::new(config, budgets)?), created: Arc::default() })
+        Ok(Self {
+            client: Arc::new(Client::new(config, budgets)?),
+            created: Arc::default(),
+        })
     }
 
     /// Returns the API for one address.
@@ -103,18 +106,30 @@ impl Route {
     /// Returns the routing, and the unfinished task. Tasks run in order, so only the newest one is read.
     async fn read_routing(&self, priority: Priority) -> Result<(Routing, Option<u64>), CallError> {
         // Read the tasks first, so that the routing reflects any task that finishes in between.
-        let tasks: Vec<u64> =
-            self.client.read(&format!("{}/task?function={MOVES}", self.path), priority).await?;
+        let tasks: Vec<u64> = self
+            .client
+            .read(&format!("{}/task?function={MOVES}", self.path), priority)
+            .await?;
         let newest = tasks.iter().max().copied();
         let running = match newest {
             Some(task) if !self.has_ended(task, priority).await? => Some(task),
             Some(_) | None => None,
         };
-        if self.settling.call().is_some_and(|call| call.response.is_some() && call.response <= newest) {
+        if self
+            .settling
+            .call()
+            .is_some_and(|call| call.response.is_some() && call.response <= newest)
+        {
             self.settling.clear(); // the list shows its task now
         }
         let busy = running.is_some() || self.settling.call().is_some();
-        Ok((Routing { to: self.routed_to(priority).await?, busy }, running))
+        Ok((
+            Routing {
+                to: self.routed_to(priority).await?,
+                busy,
+            },
+            running,
+        ))
     }
 
     async fn routed_to(&self, priority: Priority) -> Result<Option<NodeId>, CallError> {
@@ -147,7 +162,11 @@ impl Route {
         if *self.ended.lock() == Some(task) {
             return Ok(true);
         }
-        let ended = match self.client.read::<Task>(&format!("{}/task/{task}", self.path), priority).await {
+        let ended = match self
+            .client
+            .read::<Task>(&format!("{}/task/{task}", self.path), priority)
+            .await
+        {
             Ok(seen) if !seen.has_ended() && seen.age(self.client.now()) >= TASK_TIMEOUT => {
                 tracing::warn!(ip = %self.to.ip, task, "OVH move task hangs for five minutes; it no longer blocks moves");
                 true
@@ -159,9 +178,10 @@ impl Route {
                 seen.has_ended()
             }
             // A new task may be unknown for some seconds.
-            Err(error) if error.is_not_found() => {
-                self.settling.call().is_none_or(|call| call.response != Some(task))
-            }
+            Err(error) if error.is_not_found() => self
+                .settling
+                .call()
+                .is_none_or(|call| call.response != Some(task)),
             Err(error) => return Err(error),
         };
         if ended {
@@ -176,7 +196,11 @@ impl Route {
         let body = serde_json::json!({ "to": target.server }).to_string();
         // Record the call before sending, because it may be cancelled at any moment.
         self.settling.begin(call.to, None, TAKEN_TIMEOUT);
-        match self.client.change::<Task>(&format!("{}/move", self.path), body, until).await {
+        match self
+            .client
+            .change::<Task>(&format!("{}/move", self.path), body, until)
+            .await
+        {
             Ok((task, query)) => {
                 self.settling.begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
                 *self.running.lock() = Some((call.id, task.id()));
@@ -204,8 +228,15 @@ impl Route {
             Err(error) if error.is_deferred() => return None,
             Err(error) => return Some(vec![format!("{address}: {error}")]),
         };
-        let mut findings = self.client.check_credential(&format!("{}/move", self.path)).await?;
-        match self.client.check::<MoveDestinations>(&format!("{}/move", self.path), Priority::Awaited).await {
+        let mut findings = self
+            .client
+            .check_credential(&format!("{}/move", self.path))
+            .await?;
+        match self
+            .client
+            .check::<MoveDestinations>(&format!("{}/move", self.path), Priority::Awaited)
+            .await
+        {
             Ok(movable) => {
                 let here = view.routed_to();
                 let candidates = self.to.servers.iter().filter(|server| server.is_candidate);
@@ -232,7 +263,10 @@ impl RoutedApi for Route {
         Box::pin(async { Ok(self.read_routing(Priority::Routine).await?.0) })
     }
 
-    fn follow_move(&self, after: ProviderCallId) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
+    fn follow_move(
+        &self,
+        after: ProviderCallId,
+    ) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
         Box::pin(async move { Ok(self.follow(after).await?) })
     }
 
@@ -245,7 +279,11 @@ impl RoutedApi for Route {
     }
 
     fn poll_interval(&self, awaited: bool) -> Duration {
-        if awaited { TASK_INTERVAL } else { IDLE_INTERVAL }
+        if awaited {
+            TASK_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        }
     }
 
     fn check_interval(&self) -> Duration {

@@ -23,7 +23,11 @@ pub(super) struct Call<T> {
 impl<T: Copy> PendingCall<T> {
     /// Records a call that is being sent or was answered. It may take effect during `timeout`.
     pub(super) fn begin(&self, to: NodeId, response: T, timeout: Duration) {
-        self.put(Some(Call { to, response, until: Instant::now() + timeout }));
+        self.put(Some(Call {
+            to,
+            response,
+            until: Instant::now() + timeout,
+        }));
     }
 
     /// Clears the call, because it has failed or completed.
@@ -51,7 +55,10 @@ mod tests {
         let settling = PendingCall::default();
         assert!(settling.call().is_none());
         settling.begin(NodeId(2), 7, Duration::from_secs(10));
-        assert_eq!(settling.call().map(|call| (call.to, call.response)), Some((NodeId(2), 7)));
+        assert_eq!(
+            settling.call().map(|call| (call.to, call.response)),
+            Some((NodeId(2), 7))
+        );
         settling.begin(NodeId(2), 7, Duration::ZERO);
         assert!(settling.call().is_none());
         settling.begin(NodeId(2), 7, Duration::from_secs(10));

@@ -24,25 +24,37 @@ impl SecretFile {
 
     /// Returns the time of the file's last change.
     pub(super) fn modified(&self) -> Option<SystemTime> {
-        self.0.metadata().and_then(|metadata| metadata.modified()).ok()
+        self.0
+            .metadata()
+            .and_then(|metadata| metadata.modified())
+            .ok()
     }
 
     /// Reads the secret, or returns a one-line error.
     pub(super) async fn read(&self) -> Result<String, String> {
         let with_path = |problem: &dyn fmt::Display| format!("{}: {problem}", self.0.display());
-        let file = tokio::fs::File::open(&self.0).await.map_err(|error| with_path(&error))?;
+        let file = tokio::fs::File::open(&self.0)
+            .await
+            .map_err(|error| with_path(&error))?;
         let mut text = String::new();
-        let read =
-            file.take(BYTES_MAX + 1).read_to_string(&mut text).await.map_err(|error| with_path(&error))?;
+        let read = file
+            .take(BYTES_MAX + 1)
+            .read_to_string(&mut text)
+            .await
+            .map_err(|error| with_path(&error))?;
         if read as u64 > BYTES_MAX {
-            return Err(with_path(&format!("too long for a secret; the limit is {BYTES_MAX} bytes")));
+            return Err(with_path(&format!(
+                "too long for a secret; the limit is {BYTES_MAX} bytes"
+            )));
         }
         let secret = text.trim_start_matches('\u{feff}').trim();
         let is_one = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());
         if is_one {
             Ok(secret.to_owned())
         } else {
-            Err(with_path(&"the file must contain only the secret, on one line"))
+            Err(with_path(
+                &"the file must contain only the secret, on one line",
+            ))
         }
     }
 }

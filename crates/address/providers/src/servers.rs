@@ -29,7 +29,10 @@ impl RouteTargets {
     /// The prefix that the provider moves: `198.51.100.7/32`, or the block.
     pub(super) fn prefix(&self) -> String {
         let alone = if self.address.is_ipv4() { 32 } else { 128 };
-        self.block.map_or_else(|| format!("{}/{alone}", self.address), |block| block.to_string())
+        self.block.map_or_else(
+            || format!("{}/{alone}", self.address),
+            |block| block.to_string(),
+        )
     }
 
     /// A node's server.
@@ -46,7 +49,9 @@ impl RouteTargets {
 
 /// Error message for a node without a server name.
 pub(super) fn unnamed(node: NodeId) -> String {
-    format!("the specification does not set `server`, the provider's name for the server of node {node}")
+    format!(
+        "the specification does not set `server`, the provider's name for the server of node {node}"
+    )
 }
 
 /// Whether two names denote the same server.
@@ -79,13 +84,19 @@ mod tests {
 
     #[test]
     fn a_server_is_found_however_it_is_written() {
-        let to = destination("198.51.100.7", &["ns1.example.eu", "192.0.2.9", "2001:db8::"]);
+        let to = destination(
+            "198.51.100.7",
+            &["ns1.example.eu", "192.0.2.9", "2001:db8::"],
+        );
         assert_eq!(to.node_on("NS1.example.eu"), Some(NodeId(1)));
         assert_eq!(to.node_on("192.0.2.9"), Some(NodeId(2)));
         assert_eq!(to.node_on("2001:0db8:0::0"), Some(NodeId(3)));
         assert_eq!(to.node_on("192.0.2.90"), None);
         assert_eq!(to.prefix(), "198.51.100.7/32");
-        let block = RouteTargets { block: Some("198.51.100.0/29".parse().unwrap()), ..to };
+        let block = RouteTargets {
+            block: Some("198.51.100.0/29".parse().unwrap()),
+            ..to
+        };
         assert_eq!(block.prefix(), "198.51.100.0/29");
         assert_eq!(destination("2001:db8::7", &[]).prefix(), "2001:db8::7/128");
     }

@@ -36,7 +36,9 @@ impl RecordedRequest {
     }
 
     pub(super) fn header(&self, name: &str) -> &str {
-        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+        self.headers
+            .get(name)
+            .map_or("", |value| value.to_str().unwrap())
     }
 }
 
@@ -52,7 +54,11 @@ pub(super) enum MockResponse {
 
 /// Builds a JSON response.
 pub(super) fn json_response(status: u16, json: &serde_json::Value) -> MockResponse {
-    MockResponse::Answer(status, json.to_string(), vec![("x-ovh-queryid", "EU.ext-3.test".to_owned())])
+    MockResponse::Answer(
+        status,
+        json.to_string(),
+        vec![("x-ovh-queryid", "EU.ext-3.test".to_owned())],
+    )
 }
 
 type RequestHandler = Box<dyn FnMut(&RecordedRequest) -> MockResponse + Send>;
@@ -83,16 +89,31 @@ impl StrictServer {
             .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (requests, stop) = (Arc::<Mutex<Vec<RecordedRequest>>>::default(), CancellationToken::new());
+        let (requests, stop) = (
+            Arc::<Mutex<Vec<RecordedRequest>>>::default(),
+            CancellationToken::new(),
+        );
         let answers: Arc<Mutex<RequestHandler>> = Arc::new(Mutex::new(Box::new(answers)));
-        let serving = serve(listener, TlsAcceptor::from(Arc::new(config)), answers, Arc::clone(&requests));
+        let serving = serve(
+            listener,
+            TlsAcceptor::from(Arc::new(config)),
+            answers,
+            Arc::clone(&requests),
+        );
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(serving).await });
-        Self { port, folder, requests, _stop: stop.drop_guard() }
+        Self {
+            port,
+            folder,
+            requests,
+            _stop: stop.drop_guard(),
+        }
     }
 
     pub(super) fn endpoint(&self, path: &str) -> ProviderEndpoint {
-        format!("https://localhost:{}{path}", self.port).parse().unwrap()
+        format!("https://localhost:{}{path}", self.port)
+            .parse()
+            .unwrap()
     }
 
     pub(super) fn authorities(&self) -> PathBuf {
@@ -126,9 +147,15 @@ async fn serve(
         let (stream, _) = listener.accept().await.unwrap();
         let (tls, answers, all) = (tls.clone(), Arc::clone(&answers), Arc::clone(&all));
         tokio::spawn(async move {
-            let Ok(stream) = tls.accept(stream).await else { return };
+            let Ok(stream) = tls.accept(stream).await else {
+                return;
+            };
             let service = service_fn(|request: Request<Incoming>| answer(request, &answers, &all));
-            drop(http1::Builder::new().serve_connection(TokioIo::new(stream), service).await);
+            drop(
+                http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service)
+                    .await,
+            );
         });
     }
 }

@@ -35,12 +35,17 @@ impl CallLimiter {
         let mut usage = self.usage();
         let own = usage.entry(certificate.to_vec()).or_default();
         if own.calls >= CALLS_MAX {
-            let problem =
-                format!("this certificate has {CALLS_MAX} open calls at this node: end some, and retry");
+            let problem = format!(
+                "this certificate has {CALLS_MAX} open calls at this node: end some, and retry"
+            );
             return Err(ApiError::new(ErrorReason::Busy, problem));
         }
         own.calls += 1;
-        Ok(CallPermit { limiter: self.clone(), certificate: certificate.to_vec(), bytes: 0 })
+        Ok(CallPermit {
+            limiter: self.clone(),
+            certificate: certificate.to_vec(),
+            bytes: 0,
+        })
     }
 }
 
@@ -61,9 +66,10 @@ impl CallPermit {
         let mut usage = self.limiter.usage();
         let all: usize = usage.values().map(|one| one.bytes).sum();
         let own = usage.entry(self.certificate.clone()).or_default();
-        for (used, max, whose) in
-            [(own.bytes, CALLER_BYTES_MAX, "this certificate"), (all, NODE_BYTES_MAX, "all callers")]
-        {
+        for (used, max, whose) in [
+            (own.bytes, CALLER_BYTES_MAX, "this certificate"),
+            (all, NODE_BYTES_MAX, "all callers"),
+        ] {
             if used + more > max {
                 let problem = format!(
                     "the open requests of {whose} exceed {} MiB at this node: retry when some have ended",
@@ -81,7 +87,9 @@ impl CallPermit {
 impl Drop for CallPermit {
     fn drop(&mut self) {
         let mut usage = self.limiter.usage();
-        let Some(own) = usage.get_mut(&self.certificate) else { return };
+        let Some(own) = usage.get_mut(&self.certificate) else {
+            return;
+        };
         own.calls -= 1;
         own.bytes -= self.bytes;
         if own.calls == 0 {
@@ -114,7 +122,9 @@ mod tests {
     #[test]
     fn open_calls_are_limited_for_each_certificate() {
         let limiter = CallLimiter::default();
-        let _open: Vec<_> = (0..CALLS_MAX).map(|_| limiter.admit(b"a").unwrap()).collect();
+        let _open: Vec<_> = (0..CALLS_MAX)
+            .map(|_| limiter.admit(b"a").unwrap())
+            .collect();
         assert!(limiter.admit(b"a").is_err() && limiter.admit(b"b").is_ok());
     }
 }

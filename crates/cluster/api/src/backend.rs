@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::OperatorAction;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId,
-    Precondition, RequestId, Revision, RoomKey, State, Token, UpstreamName,
+    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName,
+    OperationId, Precondition, RequestId, Revision, RoomKey, State, Token, UpstreamName,
 };
 
 /// Metadata that accompanies every mutating call.
@@ -171,7 +171,12 @@ pub trait ApiBackend: Send + Sync + 'static {
         key: String,
     ) -> Result<Revision, ApiError>;
     /// Transfers leadership to another node.
-    async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError>;
+    async fn transfer_leadership(
+        &self,
+        caller: &str,
+        node: NodeId,
+        dry_run: bool,
+    ) -> Result<(), ApiError>;
     /// Runs or previews a drill on this node, which need not be the leader. A loss of `access` aborts the drill.
     async fn run_drill(
         &self,

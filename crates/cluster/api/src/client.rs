@@ -72,7 +72,16 @@ impl ClientOptions {
     pub fn new(endpoints: Vec<SocketAddr>, tls: ClientTls, domain: String) -> Self {
         let (timeout, per_node) = (Duration::from_secs(5), Duration::from_millis(1_500));
         let (dial, membership) = (DialMap::default(), MembershipCheck::default());
-        Self { endpoints, tls, domain, dial, timeout, per_node, membership, observer: None }
+        Self {
+            endpoints,
+            tls,
+            domain,
+            dial,
+            timeout,
+            per_node,
+            membership,
+            observer: None,
+        }
     }
 }
 
@@ -129,32 +138,66 @@ struct Shared {
 impl Client {
     /// Creates a client that connects lazily. Call it on a tokio runtime.
     pub fn new(options: ClientOptions) -> Result<Self, ApiError> {
-        let nodes = options.endpoints.iter().map(|address| Node::at(*address, &options));
+        let nodes = options
+            .endpoints
+            .iter()
+            .map(|address| Node::at(*address, &options));
         let nodes = nodes.collect::<Result<Vec<_>, ApiError>>()?;
         if nodes.is_empty() {
-            return Err(ApiError::new(ErrorReason::InvalidArgument, "no API address was given"));
+            return Err(ApiError::new(
+                ErrorReason::InvalidArgument,
+                "no API address was given",
+            ));
         }
         Ok(Self::of(options, nodes, Consistency::Linearizable))
     }
 
     fn of(options: ClientOptions, nodes: Vec<Node>, consistency: Consistency) -> Self {
-        let shared = Arc::new(Shared { nodes: Mutex::new(nodes), first_survey: OnceCell::new() });
-        Self { inner: Arc::new(Inner { options, shared, only: None, best: Mutex::default(), consistency }) }
+        let shared = Arc::new(Shared {
+            nodes: Mutex::new(nodes),
+            first_survey: OnceCell::new(),
+        });
+        Self {
+            inner: Arc::new(Inner {
+                options,
+                shared,
+                only: None,
+                best: Mutex::default(),
+                consistency,
+            }),
+        }
     }
 
     /// Returns a client that shares the connections of this one.
     fn derived(&self, change: impl FnOnce(&mut Inner)) -> Self {
-        let Inner { options, shared, only, consistency, .. } = &*self.inner;
-        let (options, shared, best) = (options.clone(), Arc::clone(shared), Mutex::new(self.best()));
-        let mut inner = Inner { options, shared, only: *only, best, consistency: *consistency };
+        let Inner {
+            options,
+            shared,
+            only,
+            consistency,
+            ..
+        } = &*self.inner;
+        let (options, shared, best) =
+            (options.clone(), Arc::clone(shared), Mutex::new(self.best()));
+        let mut inner = Inner {
+            options,
+            shared,
+            only: *only,
+            best,
+            consistency: *consistency,
+        };
         change(&mut inner);
-        Self { inner: Arc::new(inner) }
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     /// Returns a client that reads the local state of one node, which is the newest available without a
     /// quorum. `None` if the address is not among the endpoints.
     pub fn local(&self, address: SocketAddr) -> Option<Self> {
-        let local = |inner: &mut Inner| (inner.only, inner.consistency) = (Some(address), Consistency::Local);
+        let local = |inner: &mut Inner| {
+            (inner.only, inner.consistency) = (Some(address), Consistency::Local)
+        };
         self.knows(address).then(|| self.derived(local))
     }
 
@@ -165,11 +208,18 @@ impl Client {
 
     fn nodes(&self) -> Vec<Node> {
         let nodes = self.inner.shared.nodes.lock();
-        nodes.iter().filter(|node| self.inner.only.is_none_or(|only| only == node.address)).cloned().collect()
+        nodes
+            .iter()
+            .filter(|node| self.inner.only.is_none_or(|only| only == node.address))
+            .cloned()
+            .collect()
     }
 
     /// Sends an encoded call to the first node that accepts it, and returns the gRPC response.
-    pub async fn send(&self, call: &RawCall) -> Result<http::Response<tonic::body::Body>, ApiError> {
+    pub async fn send(
+        &self,
+        call: &RawCall,
+    ) -> Result<http::Response<tonic::body::Body>, ApiError> {
         self.call_with_retries(|channel| call.send(channel)).await
     }
 
@@ -190,7 +240,10 @@ impl Client {
     }
 
     /// Tries the nodes in turn, following leader hints, until one returns a final result.
-    async fn call_with_retries<T, F>(&self, call: impl Fn(AttemptChannel) -> F + Sync) -> Result<T, ApiError>
+    async fn call_with_retries<T, F>(
+        &self,
+        call: impl Fn(AttemptChannel) -> F + Sync,
+    ) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
@@ -223,11 +276,16 @@ impl Client {
             }
             self.set_best(hint);
             if Instant::now() + ROUND_PAUSE >= deadline {
-                return Err(
-                    last.unwrap_or_else(|| ApiError::new(ErrorReason::Unavailable, "no node answered"))
-                );
+                return Err(last.unwrap_or_else(|| {
+                    ApiError::new(ErrorReason::Unavailable, "no node answered")
+                }));
             }
-            sleep(if hint.is_some() { Duration::from_millis(2) } else { ROUND_PAUSE }).await;
+            sleep(if hint.is_some() {
+                Duration::from_millis(2)
+            } else {
+                ROUND_PAUSE
+            })
+            .await;
         }
     }
 
@@ -259,14 +317,22 @@ impl Client {
             // Only an error of the transport has a source.
             Ok(Err(status)) => (ApiError::from(status.clone()), status.source().is_none()),
             Err(_) => (
-                ApiError::new(ErrorReason::Unavailable, format!("{} did not respond in time", node.address)),
+                ApiError::new(
+                    ErrorReason::Unavailable,
+                    format!("{} did not respond in time", node.address),
+                ),
                 false,
             ),
         };
-        if let Some(Err(exclusion)) = node.credential().map(|it| self.inner.options.membership.check(&it))
+        if let Some(Err(exclusion)) = node
+            .credential()
+            .map(|it| self.inner.options.membership.check(&it))
             && channel.sent_change().is_none()
         {
-            let problem = format!("the host at {} is refused, because {exclusion}", node.address);
+            let problem = format!(
+                "the host at {} is refused, because {exclusion}",
+                node.address
+            );
             return Err(ApiError::new(ErrorReason::Unavailable, problem));
         }
         if has_responded && error.reason != ErrorReason::OutcomeUnknown {
@@ -281,13 +347,21 @@ impl Client {
 
 /// Returns the error of a change whose effect the client does not know.
 fn unknown_outcome(cause: &ApiError, change: SentChange) -> ApiError {
-    let id = change.request_id.as_ref().map(|id| format!(" with the request id {id}")).unwrap_or_default();
+    let id = change
+        .request_id
+        .as_ref()
+        .map(|id| format!(" with the request id {id}"))
+        .unwrap_or_default();
     let message = format!(
         "the change{id} may have been applied, or may still be ({cause}); see `twinsite events` before you repeat it"
     );
-    let mut error =
-        ApiError { leader: cause.leader.clone(), ..ApiError::new(ErrorReason::OutcomeUnknown, message) };
-    error.metadata.extend(change.request_id.map(|id| ("request_id".to_owned(), id)));
+    let mut error = ApiError {
+        leader: cause.leader.clone(),
+        ..ApiError::new(ErrorReason::OutcomeUnknown, message)
+    };
+    error
+        .metadata
+        .extend(change.request_id.map(|id| ("request_id".to_owned(), id)));
     error
 }
 
@@ -341,18 +415,35 @@ mod tests {
 
     /// Returns a client of two unused addresses. The test supplies the responses.
     fn client(timeout: Duration) -> Client {
-        client_of(vec![SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2))], timeout)
+        client_of(
+            vec![
+                SocketAddr::from(([127, 0, 0, 1], 1)),
+                SocketAddr::from(([127, 0, 0, 1], 2)),
+            ],
+            timeout,
+        )
     }
 
     /// Returns a client without TLS.
     fn client_of(endpoints: Vec<SocketAddr>, timeout: Duration) -> Client {
-        let nothing = ClientTls { ca: Vec::new(), cert: Vec::new(), key: Vec::new() };
+        let nothing = ClientTls {
+            ca: Vec::new(),
+            cert: Vec::new(),
+            key: Vec::new(),
+        };
         let nodes = endpoints.iter().map(|address| {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-            Node { address: *address, channel: endpoint.connect_lazy(), connector: None }
+            Node {
+                address: *address,
+                channel: endpoint.connect_lazy(),
+                connector: None,
+            }
         });
         let nodes = nodes.collect();
-        let options = ClientOptions { timeout, ..ClientOptions::new(endpoints, nothing, String::new()) };
+        let options = ClientOptions {
+            timeout,
+            ..ClientOptions::new(endpoints, nothing, String::new())
+        };
         Client::of(options, nodes, Consistency::Linearizable)
     }
 
@@ -381,7 +472,10 @@ mod tests {
         // The server closes the connection in the first case, and the client times out in the second.
         for reason in ["close now", "maintenance"] {
             // The request must leave before the timeout, also on a loaded machine.
-            let client = client_of(vec![silent_server(b"close now").await], Duration::from_secs(3));
+            let client = client_of(
+                vec![silent_server(b"close now").await],
+                Duration::from_secs(3),
+            );
             let error = client.pause(None, reason).await.unwrap_err();
             assert_eq!(error.reason, ErrorReason::OutcomeUnknown, "{error}");
             let id = &error.metadata["request_id"];
@@ -393,21 +487,38 @@ mod tests {
     async fn reads_plans_and_unsent_changes_have_no_unknown_outcome() {
         let timeout = Duration::from_millis(500);
         let silent = async || client_of(vec![silent_server(b"close now").await], timeout);
-        let plan = v1::Move { plan_only: true, ..v1::Move::default() };
+        let plan = v1::Move {
+            plan_only: true,
+            ..v1::Move::default()
+        };
         // A frozen node accepts the connection, and never completes the TLS handshake.
         let address = silent_server(b"close now").await;
         let endpoint = Endpoint::from_shared(format!("https://{address}")).unwrap();
-        let channel = endpoint.tls_config(ClientTlsConfig::new()).unwrap().connect_lazy();
-        let frozen = Node { address, channel, connector: None };
-        let frozen =
-            Client::of(client(timeout).inner.options.clone(), vec![frozen], Consistency::Linearizable);
+        let channel = endpoint
+            .tls_config(ClientTlsConfig::new())
+            .unwrap()
+            .connect_lazy();
+        let frozen = Node {
+            address,
+            channel,
+            connector: None,
+        };
+        let frozen = Client::of(
+            client(timeout).inner.options.clone(),
+            vec![frozen],
+            Consistency::Linearizable,
+        );
         // Bound but not listening, so that no other test can take the port.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let closed = socket.local_addr().unwrap();
         for error in [
             silent().await.state().await.unwrap_err(),
-            silent().await.move_ip(MoveKind::Switchover, plan).await.unwrap_err(),
+            silent()
+                .await
+                .move_ip(MoveKind::Switchover, plan)
+                .await
+                .unwrap_err(),
             frozen.resume().await.unwrap_err(),
             client_of(vec![closed], timeout).resume().await.unwrap_err(),
         ] {
@@ -439,8 +550,14 @@ mod tests {
                 _ => refused(ErrorReason::NoQuorum),
             }
         });
-        assert_eq!(answer.await.unwrap_err().reason, ErrorReason::OutcomeUnknown);
-        assert!(attempts.load(Ordering::Relaxed) > 2, "it was not asked again");
+        assert_eq!(
+            answer.await.unwrap_err().reason,
+            ErrorReason::OutcomeUnknown
+        );
+        assert!(
+            attempts.load(Ordering::Relaxed) > 2,
+            "it was not asked again"
+        );
     }
 
     #[tokio::test(start_paused = true)]

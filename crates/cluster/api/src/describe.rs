@@ -44,17 +44,25 @@ impl NodeNames {
     /// Adds the nodes of a later state. Removed nodes keep their names.
     pub fn add(&mut self, state: &State) {
         for (node, name) in &state.retired_names {
-            self.0.entry(*node).or_insert_with(|| (name.to_string(), String::new()));
+            self.0
+                .entry(*node)
+                .or_insert_with(|| (name.to_string(), String::new()));
         }
         let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
-        self.0.extend(nodes.map(|node| (node.id, (node.name.to_string(), node.site.to_string()))));
+        self.0
+            .extend(nodes.map(|node| (node.id, (node.name.to_string(), node.site.to_string()))));
     }
 
     /// Adds the nodes that these events put, which needs a call.
     pub async fn follow(&mut self, client: &Client, events: &[Event]) {
-        let is_new = |event: &Event| matches!(event, Event::NodePut(node) if !self.0.contains_key(node));
-        if events.iter().any(|event| is_new(event) || matches!(event, Event::SpecApplied { .. }))
-            && let Ok(v1::GetStateResponse { state: Some(state), .. }) = client.state().await
+        let is_new =
+            |event: &Event| matches!(event, Event::NodePut(node) if !self.0.contains_key(node));
+        if events
+            .iter()
+            .any(|event| is_new(event) || matches!(event, Event::SpecApplied { .. }))
+            && let Ok(v1::GetStateResponse {
+                state: Some(state), ..
+            }) = client.state().await
         {
             self.0.extend(Self::of(&state).0);
         }
@@ -62,17 +70,30 @@ impl NodeNames {
 
     /// Returns a node's name, or its id if the node is unknown.
     pub fn name(&self, node: NodeId) -> String {
-        self.0.get(&node).map_or_else(|| format!("node {node}"), |(name, _)| name.clone())
+        self.0
+            .get(&node)
+            .map_or_else(|| format!("node {node}"), |(name, _)| name.clone())
     }
 
     /// Returns a node's site; empty if the node is unknown.
     pub fn site(&self, node: NodeId) -> String {
-        self.0.get(&node).map(|(_, site)| site.clone()).unwrap_or_default()
+        self.0
+            .get(&node)
+            .map(|(_, site)| site.clone())
+            .unwrap_or_default()
     }
 }
 
 /// Describes the state of a trial in one line.
-pub fn describe_trial(Trial { by, until, outcome, failure, .. }: &Trial) -> String {
+pub fn describe_trial(
+    Trial {
+        by,
+        until,
+        outcome,
+        failure,
+        ..
+    }: &Trial,
+) -> String {
     let failure = one_line(failure);
     match outcome {
         None => format!("the change by {by} is on trial until {until}"),
@@ -101,15 +122,32 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
     match event {
         Event::SpecApplied { by } if by.is_empty() => "a new specification was applied".to_owned(),
         Event::SpecApplied { by } => format!("a new specification was applied by {by}"),
-        Event::EntranceChanged { ip, is_open: true, why } => format!("{ip}: opens again: {}", one_line(why)),
+        Event::EntranceChanged {
+            ip,
+            is_open: true,
+            why,
+        } => format!("{ip}: opens again: {}", one_line(why)),
         Event::EntranceChanged { ip, why, .. } => format!("{ip}: CLOSES: {}", one_line(why)),
         Event::TrialChanged(trial) => describe_trial(trial),
-        Event::OutageRecorded(Outage { ip, began, ended: None, cause, .. }) => {
+        Event::OutageRecorded(Outage {
+            ip,
+            began,
+            ended: None,
+            cause,
+            ..
+        }) => {
             format!("{ip}: DOWN since {began}: {}", one_line(cause))
         }
         Event::OutageRecorded(outage) => {
-            let length = outage_length(convert::outage_to_pb(outage).length_ms(0), outage.is_lower_bound);
-            format!("{}: served again after an outage of {length}: {}", outage.ip, one_line(&outage.cause))
+            let length = outage_length(
+                convert::outage_to_pb(outage).length_ms(0),
+                outage.is_lower_bound,
+            );
+            format!(
+                "{}: served again after an outage of {length}: {}",
+                outage.ip,
+                one_line(&outage.cause)
+            )
         }
         Event::RedisGivenUp { .. }
         | Event::RedisFenced { .. }
@@ -117,18 +155,39 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
         | Event::RedisModeSet { .. } => event::describe_redis(event, name).unwrap_or_default(),
         Event::TicketKeyRotated => "the TLS session ticket key was rotated".to_owned(),
         Event::CertificateWithdrawn { serial, by, reason } => {
-            format!("certificate {serial} was withdrawn by {by}: {}", one_line(reason))
+            format!(
+                "certificate {serial} was withdrawn by {by}: {}",
+                one_line(reason)
+            )
         }
-        Event::CertificateIssued { hosts, serial, expires } => {
-            format!("certificate {hosts} was issued: serial {}, valid until {expires}", one_line(serial))
+        Event::CertificateIssued {
+            hosts,
+            serial,
+            expires,
+        } => {
+            format!(
+                "certificate {hosts} was issued: serial {}, valid until {expires}",
+                one_line(serial)
+            )
         }
         Event::CertificateOrderFailed { hosts, error } => {
-            format!("certificate {hosts} could not be ordered: {}", one_line(error))
+            format!(
+                "certificate {hosts} could not be ordered: {}",
+                one_line(error)
+            )
         }
-        Event::CertificateUpdated { hosts, status } => format!("certificate {hosts}: {}", one_line(status)),
-        Event::UpstreamResolved { upstream, addresses } => {
+        Event::CertificateUpdated { hosts, status } => {
+            format!("certificate {hosts}: {}", one_line(status))
+        }
+        Event::UpstreamResolved {
+            upstream,
+            addresses,
+        } => {
             let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-            format!("upstream {upstream} has the addresses {}", addresses.join(", "))
+            format!(
+                "upstream {upstream} has the addresses {}",
+                addresses.join(", ")
+            )
         }
         Event::NodePut(node) => format!("{} was added or changed", name(*node)),
         Event::NodeRetired(node) => format!("{} was removed permanently", name(*node)),
@@ -136,45 +195,106 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
         Event::NodeStarted { node, incarnation } => {
             format!("{} started (incarnation {incarnation})", name(*node))
         }
-        Event::VerdictChanged { upstream, from, to, evidence } => {
-            let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
+        Event::VerdictChanged {
+            upstream,
+            from,
+            to,
+            evidence,
+        } => {
+            let why = if evidence.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", evidence.join("; "))
+            };
             format!("{upstream}: {} -> {}{why}", from.as_str(), to.as_str())
         }
-        Event::OperationBegan { ip, operation, kind, reason, target, evidence } => {
-            let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
+        Event::OperationBegan {
+            ip,
+            operation,
+            kind,
+            reason,
+            target,
+            evidence,
+        } => {
+            let why = if evidence.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", evidence.join("; "))
+            };
             let target = name(*target);
-            format!("{ip}: {} {operation} to {target} begins: {}{why}", kind.title(*reason), reason.as_str())
+            format!(
+                "{ip}: {} {operation} to {target} begins: {}{why}",
+                kind.title(*reason),
+                reason.as_str()
+            )
         }
-        Event::Retargeted { ip, operation, target } => {
+        Event::Retargeted {
+            ip,
+            operation,
+            target,
+        } => {
             format!("{ip}: operation {operation} now goes to {}", name(*target))
         }
         Event::StepStarted { ip, step, .. } => format!("{ip}: {step} begins"),
-        Event::StepFinished { ip, step, result, detail, .. } => {
-            let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+        Event::StepFinished {
+            ip,
+            step,
+            result,
+            detail,
+            ..
+        } => {
+            let detail = if detail.is_empty() {
+                String::new()
+            } else {
+                format!(": {detail}")
+            };
             format!("{ip}: {step} {}{detail}", result.as_str())
         }
-        Event::Fenced { ip, token, fence, .. } => {
+        Event::Fenced {
+            ip, token, fence, ..
+        } => {
             let token = token.map_or_else(String::new, |token| format!(" token {token}"));
             format!("{ip}: fenced{token} ({})", fence.as_str())
         }
         Event::OwnerChanged { ip, owner } => {
-            format!("{ip}: OWNER is {} with token {}", name(owner.node), owner.token)
+            format!(
+                "{ip}: OWNER is {} with token {}",
+                name(owner.node),
+                owner.token
+            )
         }
-        Event::OperationEnded { ip, operation, outcome } => {
+        Event::OperationEnded {
+            ip,
+            operation,
+            outcome,
+        } => {
             format!("{ip}: operation {operation} ended: {}", outcome.as_str())
         }
         Event::Paused { until, by, reason } => {
-            let reason = if reason.is_empty() { String::new() } else { format!(": {}", one_line(reason)) };
+            let reason = if reason.is_empty() {
+                String::new()
+            } else {
+                format!(": {}", one_line(reason))
+            };
             format!("automatic moves are paused until {until} by {by}{reason}")
         }
         Event::Resumed { expired: true, .. } => "the pause expired".to_owned(),
         Event::Resumed { by, .. } => format!("the pause was ended by {by}"),
-        Event::ClockCorrected { from, to } => format!("the cluster's time was set from {from} to {to}"),
+        Event::ClockCorrected { from, to } => {
+            format!("the cluster's time was set from {from} to {to}")
+        }
         Event::BreakerReset { by } => format!("the breaker was closed by {by}"),
-        Event::GenerationRaised { generation, statement } => {
+        Event::GenerationRaised {
+            generation,
+            statement,
+        } => {
             format!("FORCED RECOVERY: generation {generation}; {statement}")
         }
-        Event::AnnouncedChanged { upstream, address, token } => {
+        Event::AnnouncedChanged {
+            upstream,
+            address,
+            token,
+        } => {
             format!("{upstream} announces {address} (token {token})")
         }
         Event::RoomPinned { room, upstream, .. } => {
@@ -188,18 +308,37 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
             call.id,
             call.token
         ),
-        Event::ProviderCallRecalled { ip, call } => format!("{ip}: provider call {call} was cancelled"),
+        Event::ProviderCallRecalled { ip, call } => {
+            format!("{ip}: provider call {call} was cancelled")
+        }
         Event::ProviderCallEnded { ip, call, end } => {
             format!("{ip}: provider call {call} ended: {}", end.as_str())
         }
-        Event::DrillBegan { drill, name: title, by, runner, until } => {
-            format!("drill {drill} ({title}) begins on {} for {by}, until {until} at most", name(*runner))
+        Event::DrillBegan {
+            drill,
+            name: title,
+            by,
+            runner,
+            until,
+        } => {
+            format!(
+                "drill {drill} ({title}) begins on {} for {by}, until {until} at most",
+                name(*runner)
+            )
         }
         Event::DrillStopped { drill, by, reason } => {
-            let reason = if reason.is_empty() { String::new() } else { format!(": {}", one_line(reason)) };
+            let reason = if reason.is_empty() {
+                String::new()
+            } else {
+                format!(": {}", one_line(reason))
+            };
             format!("{by} requested an abort of drill {drill}{reason}")
         }
-        Event::DrillEnded { drill, name, outcome } => {
+        Event::DrillEnded {
+            drill,
+            name,
+            outcome,
+        } => {
             format!("drill {drill} ({name}) ended: {}", outcome.as_str())
         }
     }

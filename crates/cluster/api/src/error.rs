@@ -112,9 +112,11 @@ impl ErrorReason {
     /// Returns the delay before an automatic retry. A reason that lasts minutes, or needs an operator, has none.
     const fn retry_delay(self) -> Option<Duration> {
         match self {
-            Self::NotLeader | Self::Unavailable | Self::Busy | Self::SlowReader | Self::OutcomeUnknown => {
-                Some(Duration::from_millis(100))
-            }
+            Self::NotLeader
+            | Self::Unavailable
+            | Self::Busy
+            | Self::SlowReader
+            | Self::OutcomeUnknown => Some(Duration::from_millis(100)),
             Self::NoQuorum | Self::NoSpec | Self::AlreadyMoving => Some(Duration::from_secs(1)),
             _ => None,
         }
@@ -171,7 +173,8 @@ impl ApiError {
     /// Adds a fact to the metadata.
     #[must_use]
     pub fn with(mut self, key: &str, value: impl Display) -> Self {
-        self.metadata.insert(key.to_owned(), shortened(value.to_string()));
+        self.metadata
+            .insert(key.to_owned(), shortened(value.to_string()));
         self
     }
 
@@ -190,11 +193,17 @@ impl ApiError {
     pub fn not_leader(leader: Option<LeaderHint>) -> Self {
         let message = match &leader {
             Some(leader) => {
-                format!("node {} ({}) is the leader; send the request there", leader.name, leader.api)
+                format!(
+                    "node {} ({}) is the leader; send the request there",
+                    leader.name, leader.api
+                )
             }
             None => "this node is not the leader, and the leader is unknown".to_owned(),
         };
-        Self { leader: leader.map(Box::new), ..Self::new(ErrorReason::NotLeader, message) }
+        Self {
+            leader: leader.map(Box::new),
+            ..Self::new(ErrorReason::NotLeader, message)
+        }
     }
 
     /// Whether the same call may succeed later, or at another node.
@@ -235,8 +244,12 @@ impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
         let details = status.get_error_details();
         let info = details.error_info().filter(|info| info.domain == DOMAIN);
-        let known = info
-            .and_then(|info| ErrorReason::ALL.iter().copied().find(|reason| reason.as_str() == info.reason));
+        let known = info.and_then(|info| {
+            ErrorReason::ALL
+                .iter()
+                .copied()
+                .find(|reason| reason.as_str() == info.reason)
+        });
         let reason = known.unwrap_or(match status.code() {
             // An older node does not implement the call, so a retry cannot succeed.
             Code::InvalidArgument | Code::Unimplemented => ErrorReason::InvalidArgument,
@@ -253,8 +266,16 @@ impl From<Status> for ApiError {
         });
         let retry_after = details.retry_info().and_then(|info| info.retry_delay);
         let metadata = info.iter().flat_map(|info| info.metadata.clone());
-        let metadata = metadata.filter(|(key, _)| !key.starts_with("leader")).collect();
-        Self { reason, message: status.message().to_owned(), retry_after, leader, metadata }
+        let metadata = metadata
+            .filter(|(key, _)| !key.starts_with("leader"))
+            .collect();
+        Self {
+            reason,
+            message: status.message().to_owned(),
+            retry_after,
+            leader,
+            metadata,
+        }
     }
 }
 
@@ -265,8 +286,11 @@ mod tests {
     #[test]
     fn every_reason_survives_the_wire() {
         for reason in ErrorReason::ALL {
-            let leader =
-                LeaderHint { node: NodeId(3), name: "sbg-1".to_owned(), api: "[::1]:7101".parse().unwrap() };
+            let leader = LeaderHint {
+                node: NodeId(3),
+                name: "sbg-1".to_owned(),
+                api: "[::1]:7101".parse().unwrap(),
+            };
             let error = ApiError {
                 leader: Some(Box::new(leader)),
                 ..ApiError::new(*reason, "why").with("revision", 7)
@@ -278,9 +302,17 @@ mod tests {
     #[test]
     fn a_lasting_obstacle_suggests_no_retry() {
         use ErrorReason::{DrillBlocked, DrillFinished, DrillRunning, NoCandidate, RuleForbids};
-        for reason in [DrillRunning, DrillBlocked, DrillFinished, RuleForbids, NoCandidate] {
+        for reason in [
+            DrillRunning,
+            DrillBlocked,
+            DrillFinished,
+            RuleForbids,
+            NoCandidate,
+        ] {
             assert!(
-                Status::from(ApiError::new(reason, "why")).get_details_retry_info().is_none(),
+                Status::from(ApiError::new(reason, "why"))
+                    .get_details_retry_info()
+                    .is_none(),
                 "{reason:?}"
             );
         }
@@ -288,7 +320,8 @@ mod tests {
 
     #[test]
     fn an_invalid_field_is_a_violation() {
-        let details = Status::from(ApiError::invalid_field("upstream", "too long")).get_details_bad_request();
+        let details =
+            Status::from(ApiError::invalid_field("upstream", "too long")).get_details_bad_request();
         assert_eq!(details.unwrap().field_violations[0].field, "upstream");
     }
 
@@ -296,7 +329,10 @@ mod tests {
     fn the_manual_lists_every_reason() {
         let manual = include_str!("../../../../docs/reference/api.md");
         for reason in ErrorReason::ALL {
-            assert!(manual.contains(&format!("`{}`", reason.as_str())), "{reason:?}");
+            assert!(
+                manual.contains(&format!("`{}`", reason.as_str())),
+                "{reason:?}"
+            );
         }
     }
 
@@ -305,7 +341,10 @@ mod tests {
         let error = ApiError::from(Status::unavailable("connection refused"));
         assert_eq!(error.reason, ErrorReason::Unavailable);
         assert!(error.retryable());
-        assert_eq!(ApiError::from(Status::permission_denied("x")).reason, ErrorReason::PermissionDenied);
+        assert_eq!(
+            ApiError::from(Status::permission_denied("x")).reason,
+            ErrorReason::PermissionDenied
+        );
         assert!(
             !ApiError::from(Status::unimplemented("x")).retryable(),
             "an older node was asked again and again"

@@ -46,7 +46,11 @@ enum Attempt {
 
 impl Forwarder {
     pub(crate) fn new(backend: Arc<dyn ApiBackend>, services: Routes) -> Self {
-        Self { backend, services, connection: Mutex::default() }
+        Self {
+            backend,
+            services,
+            connection: Mutex::default(),
+        }
     }
 
     /// Executes a call. Retries are safe, because all attempts share a request id.
@@ -62,7 +66,9 @@ impl Forwarder {
             let error = ApiError::from(status.clone());
             if error.reason == ErrorReason::NotLeader && Instant::now() < deadline {
                 if let Some(leader) = &error.leader {
-                    let Some(channel) = self.channel(leader.api) else { return Err(status) };
+                    let Some(channel) = self.channel(leader.api) else {
+                        return Err(status);
+                    };
                     match self.forward(call, leader.api, channel).await {
                         Attempt::Final(result) => return result,
                         Attempt::NotExecuted => {}
@@ -70,9 +76,11 @@ impl Forwarder {
                     }
                 }
                 sleep(RETRY_INTERVAL).await;
-            } else if may_be_applied && matches!(error.reason, ErrorReason::NotLeader | ErrorReason::NoQuorum)
+            } else if may_be_applied
+                && matches!(error.reason, ErrorReason::NotLeader | ErrorReason::NoQuorum)
             {
-                let problem = "the leader was lost during the call: repeat it with the same request id";
+                let problem =
+                    "the leader was lost during the call: repeat it with the same request id";
                 return Err(ApiError::new(ErrorReason::OutcomeUnknown, problem).into());
             } else {
                 return Err(status);
@@ -90,10 +98,15 @@ impl Forwarder {
             () = self.wait_for_other_leader(leader) => return Attempt::Unanswered,
         };
         // Only an error of the transport has a source.
-        let mut causes = std::iter::successors(status.source(), |cause| (*cause).source()).peekable();
+        let mut causes =
+            std::iter::successors(status.source(), |cause| (*cause).source()).peekable();
         if causes.peek().is_some() {
             let is_unsent = causes.any(<dyn Error>::is::<tonic::ConnectError>);
-            return if is_unsent { Attempt::NotExecuted } else { Attempt::Unanswered };
+            return if is_unsent {
+                Attempt::NotExecuted
+            } else {
+                Attempt::Unanswered
+            };
         }
         let error = ApiError::from(status.clone());
         // A leader that names itself accepts this call only from the caller.
@@ -119,8 +132,15 @@ impl Forwarder {
     fn channel(&self, leader: SocketAddr) -> Option<Channel> {
         let options = self.backend.forwarding()?;
         let mut connection = self.connection.lock();
-        if !connection.as_ref().is_some_and(|(to, cert, _)| *to == leader && *cert == options.tls.cert) {
-            *connection = Some((leader, options.tls.cert.clone(), Node::at(leader, &options).ok()?.channel));
+        if !connection
+            .as_ref()
+            .is_some_and(|(to, cert, _)| *to == leader && *cert == options.tls.cert)
+        {
+            *connection = Some((
+                leader,
+                options.tls.cert.clone(),
+                Node::at(leader, &options).ok()?.channel,
+            ));
         }
         connection.as_ref().map(|(.., channel)| channel.clone())
     }
@@ -133,9 +153,14 @@ fn with_caller(call: &RawCall) -> RawCall {
     let connection = Request::from_parts(MetadataMap::new(), extensions, ());
     let mut metadata = MetadataMap::from_headers(std::mem::take(&mut call.head.headers));
     let certificates = connection.peer_certs().unwrap_or_default();
-    let certificate = certificates.first().map_or(&[][..], |certificate| certificate);
+    let certificate = certificates
+        .first()
+        .map_or(&[][..], |certificate| certificate);
     metadata.insert_bin(CALLER_CERTIFICATE, MetadataValue::from_bytes(certificate));
-    match connection.remote_addr().and_then(|address| address.ip().to_string().parse().ok()) {
+    match connection
+        .remote_addr()
+        .and_then(|address| address.ip().to_string().parse().ok())
+    {
         Some(address) => metadata.insert(CALLER_ADDRESS, address),
         None => metadata.remove(CALLER_ADDRESS),
     };

@@ -9,38 +9,64 @@ type Host<'a> = (&'a NodeSpec, &'a v1::HostCheck);
 
 fn reporting<'a>(spec: &'a ClusterSpec, checks: &'a [v1::HostCheck]) -> Vec<Host<'a>> {
     let checks = checks.iter().filter(|check| check.error.is_empty());
-    checks.filter_map(|check| Some((spec.node(NodeId(check.node))?, check))).collect()
+    checks
+        .filter_map(|check| Some((spec.node(NodeId(check.node))?, check)))
+        .collect()
 }
 
 /// Returns a line for each host that differs from the others in what matters.
 pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
     let hosts = reporting(spec, checks);
-    let targets: BTreeSet<_> = hosts.iter().flat_map(|(_, check)| &check.notification_targets).collect();
-    let credentials: BTreeSet<_> = hosts.iter().flat_map(|(_, check)| &check.credentials).collect();
+    let targets: BTreeSet<_> = hosts
+        .iter()
+        .flat_map(|(_, check)| &check.notification_targets)
+        .collect();
+    let credentials: BTreeSet<_> = hosts
+        .iter()
+        .flat_map(|(_, check)| &check.credentials)
+        .collect();
     let version = most_common(hosts.iter().map(|(_, check)| &check.version));
     let mut lines = Vec::new();
     for (node, check) in &hosts {
         let mut add = |what: String| lines.push(format!("{} {what}", node.name));
         if let Some(usual) = version.filter(|usual| **usual != check.version) {
-            add(format!("runs version {}, and other hosts run {usual}; finish the upgrade", check.version));
+            add(format!(
+                "runs version {}, and other hosts run {usual}; finish the upgrade",
+                check.version
+            ));
         }
-        for target in
-            targets.iter().filter(|it| node.kind.votes() && !check.notification_targets.contains(it))
+        for target in targets
+            .iter()
+            .filter(|it| node.kind.votes() && !check.notification_targets.contains(it))
         {
-            add(format!("lacks the notification target `{target}`; add it to [notify] in its node.toml"));
+            add(format!(
+                "lacks the notification target `{target}`; add it to [notify] in its node.toml"
+            ));
         }
-        for name in credentials.iter().filter(|it| node.kind.serves() && !check.credentials.contains(it)) {
+        for name in credentials
+            .iter()
+            .filter(|it| node.kind.serves() && !check.credentials.contains(it))
+        {
             // Any node calls a provider for the others, so one at each site is enough.
-            let is_at_site =
-                |(other, check): &Host<'_>| other.site == node.site && check.credentials.contains(name);
+            let is_at_site = |(other, check): &Host<'_>| {
+                other.site == node.site && check.credentials.contains(name)
+            };
             if !(name.starts_with("provider.") && hosts.iter().any(is_at_site)) {
-                add(format!("lacks `{name}`, which other hosts have; copy it from one of them"));
+                add(format!(
+                    "lacks `{name}`, which other hosts have; copy it from one of them"
+                ));
             }
         }
         for (route, digest) in &check.route_files {
-            if most_common(hosts.iter().filter_map(|(_, check)| check.route_files.get(route))) != Some(digest)
+            if most_common(
+                hosts
+                    .iter()
+                    .filter_map(|(_, check)| check.route_files.get(route)),
+            ) != Some(digest)
             {
-                add(format!("has other files for route `{route}` than other hosts; copy them to all hosts"));
+                add(format!(
+                    "has other files for route `{route}` than other hosts; copy them to all hosts"
+                ));
             }
         }
         for problem in &check.setup_problems {
@@ -54,9 +80,15 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
 fn most_common<'a>(values: impl Iterator<Item = &'a String>) -> Option<&'a String> {
     let mut counts = BTreeMap::new();
     for (position, value) in values.enumerate() {
-        counts.entry(value).or_insert((0, std::cmp::Reverse(position))).0 += 1;
+        counts
+            .entry(value)
+            .or_insert((0, std::cmp::Reverse(position)))
+            .0 += 1;
     }
-    counts.into_iter().max_by_key(|(_, count)| *count).map(|(value, _)| value)
+    counts
+        .into_iter()
+        .max_by_key(|(_, count)| *count)
+        .map(|(value, _)| value)
 }
 
 /// Returns the refusal of a specification that would keep every reporting candidate from serving an address.
@@ -79,23 +111,32 @@ fn failure<'c>(
     checks: &'c [v1::HostCheck],
     result: impl Fn(&'c v1::HostCheck) -> Option<&'c String>,
 ) -> Option<String> {
-    let results: Vec<_> =
-        checks.iter().filter_map(|check| Some((check.node_name.as_str(), result(check)?))).collect();
-    let (_, error) = results.first().filter(|_| results.iter().all(|(_, error)| !error.is_empty()))?;
+    let results: Vec<_> = checks
+        .iter()
+        .filter_map(|check| Some((check.node_name.as_str(), result(check)?)))
+        .collect();
+    let (_, error) = results
+        .first()
+        .filter(|_| results.iter().all(|(_, error)| !error.is_empty()))?;
     let nodes: Vec<_> = results.iter().map(|(node, _)| *node).collect();
     Some(format!("from {}: {error}", nodes.join(", ")))
 }
 
 /// Returns a line for each new address of an upstream or a node that no node reaches.
 pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
-    let upstreams = wanted.upstreams.iter().filter_map(|UpstreamSpec { name, address, .. }| {
-        let failure = failure(checks, |check| check.upstream_probes.get(name.as_str()))?;
-        // A replica responds, and says that it is not the primary.
-        if wanted.may_be_replica(name) && failure.contains(": sick, ") {
-            return None;
-        }
-        Some(format!("upstream {name} ({address}) fails its probe {failure}"))
-    });
+    let upstreams = wanted
+        .upstreams
+        .iter()
+        .filter_map(|UpstreamSpec { name, address, .. }| {
+            let failure = failure(checks, |check| check.upstream_probes.get(name.as_str()))?;
+            // A replica responds, and says that it is not the primary.
+            if wanted.may_be_replica(name) && failure.contains(": sick, ") {
+                return None;
+            }
+            Some(format!(
+                "upstream {name} ({address}) fails its probe {failure}"
+            ))
+        });
     let peers = wanted.nodes.iter().filter_map(|NodeSpec { name, peer, .. }| {
         let failure = failure(checks, |check| check.peer_probes.get(name.as_str()))?;
         Some(format!("the new `peer` of {name} ({peer}) does not respond {failure}; the node is cut off until it listens there"))
@@ -111,24 +152,42 @@ pub(crate) fn removed_ports(state: &State, wanted: &ClusterSpec) -> Vec<String> 
         .flat_map(|spec| &spec.floating_ips)
         .filter_map(|ip| Some((ip, wanted.floating_ip(&ip.name)?)));
     let removed = pairs.flat_map(|(ip, new)| {
-        ip.ports.iter().filter(|port| !new.ports.contains(port)).map(move |port| (ip, port))
+        ip.ports
+            .iter()
+            .filter(|port| !new.ports.contains(port))
+            .map(move |port| (ip, port))
     });
     removed
-        .map(|(ip, port)| format!("port {port} of {} closes, and its clients get no connection", ip.name))
+        .map(|(ip, port)| {
+            format!(
+                "port {port} of {} closes, and its clients get no connection",
+                ip.name
+            )
+        })
         .collect()
 }
 
 /// Returns the routes that have a healthy upstream now, and would have none that works.
-pub(crate) fn broken_routes(state: &State, wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
-    let Some(now) = &state.spec else { return Vec::new() };
+pub(crate) fn broken_routes(
+    state: &State,
+    wanted: &ClusterSpec,
+    checks: &[v1::HostCheck],
+) -> Vec<String> {
+    let Some(now) = &state.spec else {
+        return Vec::new();
+    };
     let is_used = |route: &RouteSpec, upstream: &UpstreamSpec| {
-        let responds_itself = route.files.is_some() || route.redirect.is_some() || route.respond.is_some();
+        let responds_itself =
+            route.files.is_some() || route.redirect.is_some() || route.respond.is_some();
         route.upstreams.contains(&upstream.name)
             || (route.upstreams.is_empty() && !responds_itself && !upstream.is_tcp())
     };
     let works = |upstream: &UpstreamSpec| {
         let name = upstream.name.as_str();
-        if checks.iter().any(|check| check.upstream_probes.contains_key(name)) {
+        if checks
+            .iter()
+            .any(|check| check.upstream_probes.contains_key(name))
+        {
             failure(checks, |check| check.upstream_probes.get(name)).is_none()
         } else {
             now.upstream(&upstream.name) != Some(upstream)
@@ -137,20 +196,44 @@ pub(crate) fn broken_routes(state: &State, wanted: &ClusterSpec, checks: &[v1::H
     };
     let is_served = |route: &&RouteSpec| {
         let former = now.routes.iter().find(|former| former.name == route.name);
-        let mut healthy = now.upstreams.iter().filter(|it| state.verdict(&it.name) == Verdict::Healthy);
+        let mut healthy = now
+            .upstreams
+            .iter()
+            .filter(|it| state.verdict(&it.name) == Verdict::Healthy);
         former.is_some_and(|former| healthy.any(|it| is_used(former, it)))
     };
     let breaks = |route: &&RouteSpec| {
-        let mut used = wanted.upstreams.iter().filter(|it| is_used(route, it)).peekable();
+        let mut used = wanted
+            .upstreams
+            .iter()
+            .filter(|it| is_used(route, it))
+            .peekable();
         used.peek().is_some() && !used.any(works)
     };
     let of_tcp = wanted.tcp_routes.iter().filter(|route| {
-        let former = now.tcp_routes.iter().filter(|former| former.name == route.name);
-        former.flat_map(|former| &former.upstreams).any(|name| state.verdict(name) == Verdict::Healthy)
-            && !route.upstreams.iter().filter_map(|name| wanted.upstream(name)).any(works)
+        let former = now
+            .tcp_routes
+            .iter()
+            .filter(|former| former.name == route.name);
+        former
+            .flat_map(|former| &former.upstreams)
+            .any(|name| state.verdict(name) == Verdict::Healthy)
+            && !route
+                .upstreams
+                .iter()
+                .filter_map(|name| wanted.upstream(name))
+                .any(works)
     });
-    let of_http = wanted.routes.iter().filter(breaks).filter(is_served).map(|route| &route.name);
-    of_http.chain(of_tcp.map(|route| &route.name)).map(ToString::to_string).collect()
+    let of_http = wanted
+        .routes
+        .iter()
+        .filter(breaks)
+        .filter(is_served)
+        .map(|route| &route.name);
+    of_http
+        .chain(of_tcp.map(|route| &route.name))
+        .map(ToString::to_string)
+        .collect()
 }
 
 #[cfg(test)]
@@ -159,8 +242,10 @@ mod tests {
 
     /// Returns the example cluster, and a report from each of gra-1, gra-2, sbg-1, sbg-2 and wit-1.
     fn cluster() -> (ClusterSpec, Vec<v1::HostCheck>) {
-        let spec =
-            twinsite_model::spec::from_toml(include_str!("../../../../deploy/example/cluster.toml")).unwrap();
+        let spec = twinsite_model::spec::from_toml(include_str!(
+            "../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
         let check = |node: &NodeSpec| v1::HostCheck {
             node: node.id.0,
             version: "1.0".into(),
@@ -179,7 +264,11 @@ mod tests {
         checks[0].version = "0.9".into();
         checks[0].credentials = vec!["provider.ovh".into()];
         checks[1].route_files.insert("site".into(), "b".into());
-        checks[3] = v1::HostCheck { node: checks[3].node, error: "down".into(), ..v1::HostCheck::default() };
+        checks[3] = v1::HostCheck {
+            node: checks[3].node,
+            error: "down".into(),
+            ..v1::HostCheck::default()
+        };
         checks[4].notification_targets.clear();
         let lines = differences(&spec, &checks);
         let begins = [
@@ -189,7 +278,11 @@ mod tests {
             "wit-1 lacks the notif",
         ];
         assert!(
-            lines.len() == 4 && lines.iter().zip(begins).all(|(line, it)| line.starts_with(it)),
+            lines.len() == 4
+                && lines
+                    .iter()
+                    .zip(begins)
+                    .all(|(line, it)| line.starts_with(it)),
             "{lines:#?}"
         );
     }
@@ -198,11 +291,17 @@ mod tests {
     fn one_able_candidate_or_no_report_refuses_nothing() {
         let (spec, mut checks) = cluster();
         for check in &mut checks[..3] {
-            check.obstacles.insert("public".into(), "no interface".into());
+            check
+                .obstacles
+                .insert("public".into(), "no interface".into());
         }
         assert_eq!(unservable(&spec, &checks), None, "sbg-2 can serve it");
         checks[3].error = "down".into();
-        assert!(unservable(&spec, &checks).unwrap().contains("gra-1: no interface"));
+        assert!(
+            unservable(&spec, &checks)
+                .unwrap()
+                .contains("gra-1: no interface")
+        );
         assert_eq!(unservable(&spec, &[]), None);
     }
 }

@@ -30,7 +30,10 @@ impl RevisionEvents {
     /// Returns each event in its wire form, with the field number of its kind. All watchers share one conversion.
     pub(crate) fn wire(&self) -> &[(u32, v1::Event)] {
         self.wire.get_or_init(|| {
-            let events = self.events.iter().map(|event| event_to_pb(&self.names, event));
+            let events = self
+                .events
+                .iter()
+                .map(|event| event_to_pb(&self.names, event));
             events.map(|event| (kind_number(&event), event)).collect()
         })
     }
@@ -79,7 +82,10 @@ impl WatchHub {
             items: VecDeque::new(),
             capacity: capacity.max(1),
         };
-        Self { inner: Arc::new(Mutex::new(inner)), news: broadcast::Sender::new(BEHIND_MAX) }
+        Self {
+            inner: Arc::new(Mutex::new(inner)),
+            news: broadcast::Sender::new(BEHIND_MAX),
+        }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -95,8 +101,14 @@ impl WatchHub {
         let generation = state.generation;
         inner.set_state(state);
         let names = Arc::clone(&inner.names);
-        let item =
-            Arc::new(RevisionEvents { revision, generation, at, events, names, wire: OnceLock::new() });
+        let item = Arc::new(RevisionEvents {
+            revision,
+            generation,
+            at,
+            events,
+            names,
+            wire: OnceLock::new(),
+        });
         inner.items.push_back(Arc::clone(&item));
         if inner.items.len() > inner.capacity
             && let Some(oldest) = inner.items.pop_front()
@@ -134,15 +146,32 @@ impl WatchHub {
         let generation = inner.state.generation;
         let Some(after) = from else {
             let state = Arc::clone(&inner.state);
-            let subscription =
-                WatchSubscription { backlog: VecDeque::new(), news, after: state.revision, generation };
+            let subscription = WatchSubscription {
+                backlog: VecDeque::new(),
+                news,
+                after: state.revision,
+                generation,
+            };
             return Ok((Some(state), subscription));
         };
         if after < inner.complete_after {
             return Err(compacted(after, inner.complete_after));
         }
-        let backlog = inner.items.iter().filter(|item| item.revision > after).cloned().collect();
-        Ok((None, WatchSubscription { backlog, news, after, generation }))
+        let backlog = inner
+            .items
+            .iter()
+            .filter(|item| item.revision > after)
+            .cloned()
+            .collect();
+        Ok((
+            None,
+            WatchSubscription {
+                backlog,
+                news,
+                after,
+                generation,
+            },
+        ))
     }
 }
 
@@ -209,12 +238,22 @@ mod tests {
     use std::time::Duration;
 
     fn state(revision: u64) -> Arc<State> {
-        Arc::new(State { revision: Revision(revision), ..State::default() })
+        Arc::new(State {
+            revision: Revision(revision),
+            ..State::default()
+        })
     }
 
     fn publish(hub: &WatchHub, revision: u64) {
-        let events = vec![Event::RoomsExpired { count: revision as u32 }];
-        hub.publish(Revision(revision), WallTime(revision), events, state(revision));
+        let events = vec![Event::RoomsExpired {
+            count: revision as u32,
+        }];
+        hub.publish(
+            Revision(revision),
+            WallTime(revision),
+            events,
+            state(revision),
+        );
     }
 
     async fn take(subscription: &mut WatchSubscription, count: usize) -> Vec<u64> {
@@ -235,7 +274,10 @@ mod tests {
         for after in 10..=20 {
             let (snapshot, mut watching) = hub.subscribe(Some(Revision(after))).unwrap();
             assert!(snapshot.is_none());
-            let wanted: Vec<_> = [11, 12, 15, 16, 20].into_iter().filter(|r| *r > after).collect();
+            let wanted: Vec<_> = [11, 12, 15, 16, 20]
+                .into_iter()
+                .filter(|r| *r > after)
+                .collect();
             assert_eq!(take(&mut watching, wanted.len()).await, wanted);
             assert_eq!(watching.after(), Revision(20));
         }
@@ -262,7 +304,10 @@ mod tests {
         let (_, mut watching) = hub.subscribe(Some(Revision(7))).unwrap();
         assert_eq!(take(&mut watching, 3).await, [8, 9, 10]);
         hub.reset(state(50));
-        assert_eq!(watching.next().await.unwrap().unwrap_err().reason, ErrorReason::RevisionCompacted);
+        assert_eq!(
+            watching.next().await.unwrap().unwrap_err().reason,
+            ErrorReason::RevisionCompacted
+        );
         assert!(hub.subscribe(Some(Revision(49))).is_err());
         assert!(hub.subscribe(Some(Revision(50))).is_ok());
         let (snapshot, _) = hub.subscribe(None).unwrap();
@@ -276,7 +321,10 @@ mod tests {
         for revision in 1..=BEHIND_MAX as u64 + 10 {
             publish(&hub, revision);
         }
-        assert_eq!(slow.next().await.unwrap().unwrap_err().reason, ErrorReason::SlowReader);
+        assert_eq!(
+            slow.next().await.unwrap().unwrap_err().reason,
+            ErrorReason::SlowReader
+        );
         let (_, mut again) = hub.subscribe(Some(slow.after())).unwrap();
         assert_eq!(take(&mut again, 3).await, [1, 2, 3]);
     }

@@ -37,16 +37,29 @@ impl JsonCall {
     /// Translates the response of the gRPC call. An error within a stream becomes its last line.
     pub async fn respond(self, response: Response<Body>) -> Result<Response<Body>, ApiError> {
         let (decoder, status) = (JsonDecoder(self.method.output()), response.status());
-        let mut lines =
-            Streaming::new_response(decoder, response.into_body(), status, None, Some(MESSAGE_BYTES_MAX));
+        let mut lines = Streaming::new_response(
+            decoder,
+            response.into_body(),
+            status,
+            None,
+            Some(MESSAGE_BYTES_MAX),
+        );
         if !self.method.is_server_streaming() {
-            let line =
-                lines.message().await?.ok_or_else(|| Status::internal("the response has no message"))?;
+            let line = lines
+                .message()
+                .await?
+                .ok_or_else(|| Status::internal("the response has no message"))?;
             return Ok(with_headers("application/json", Body::new(Full::new(line))));
         }
-        let frames = lines
-            .map(|line| Ok::<_, Status>(Frame::data(line.unwrap_or_else(|end| error_line(&end.into())))));
-        Ok(with_headers("application/x-ndjson", Body::new(StreamBody::new(frames))))
+        let frames = lines.map(|line| {
+            Ok::<_, Status>(Frame::data(
+                line.unwrap_or_else(|end| error_line(&end.into())),
+            ))
+        });
+        Ok(with_headers(
+            "application/x-ndjson",
+            Body::new(StreamBody::new(frames)),
+        ))
     }
 }
 
@@ -73,15 +86,22 @@ fn to_json(descriptor: MessageDescriptor, encoded: &[u8]) -> Result<Vec<u8>, Str
         .stringify_64_bit_integers(false);
     let message = DynamicMessage::decode(descriptor, encoded).map_err(|error| error.to_string())?;
     let mut json = serde_json::Serializer::new(Vec::new());
-    message.serialize_with_options(&mut json, &options).map_err(|error| error.to_string())?;
+    message
+        .serialize_with_options(&mut json, &options)
+        .map_err(|error| error.to_string())?;
     Ok(json.into_inner())
 }
 
 /// Returns the kind of an event and its fields, as the HTTP/JSON API shows them.
 pub fn event_fields(wire: &v1::Event) -> Option<(String, Value)> {
     let number = kind_number(wire);
-    let kind = event_kinds().into_iter().find(|kind| kind.number() == number)?.name().to_owned();
-    let mut whole: Value = serde_json::from_slice(&to_json(event()?, &wire.encode_to_vec()).ok()?).ok()?;
+    let kind = event_kinds()
+        .into_iter()
+        .find(|kind| kind.number() == number)?
+        .name()
+        .to_owned();
+    let mut whole: Value =
+        serde_json::from_slice(&to_json(event()?, &wire.encode_to_vec()).ok()?).ok()?;
     let fields = whole.get_mut(&kind)?.take();
     Some((kind, fields))
 }
@@ -105,7 +125,11 @@ fn error_line(error: &ApiError) -> Bytes {
 pub fn error_response(error: &ApiError) -> Response<Body> {
     let mut response = with_headers("application/json", Body::new(Full::new(error_line(error))));
     *response.status_mut() = code(error.reason.code()).1;
-    if let Some(seconds) = error.retry_after.map(|delay| delay.as_secs()).filter(|seconds| *seconds > 0) {
+    if let Some(seconds) = error
+        .retry_after
+        .map(|delay| delay.as_secs())
+        .filter(|seconds| *seconds > 0)
+    {
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
     }
     response
@@ -131,10 +155,14 @@ const fn code(code: Code) -> (&'static str, StatusCode) {
 /// Returns a response that browsers neither cache nor interpret as another type.
 pub fn with_headers(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    for (name, value) in
-        [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")]
-    {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    for (name, value) in [
+        (CONTENT_TYPE, content_type),
+        (CACHE_CONTROL, "no-store"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ] {
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
     }
     response
 }
@@ -147,14 +175,30 @@ mod tests {
     #[test]
     fn every_reason_has_an_http_status() {
         for reason in ErrorReason::ALL {
-            assert_ne!(error_response(&ApiError::new(*reason, "why")).status(), 500, "{reason:?}");
+            assert_ne!(
+                error_response(&ApiError::new(*reason, "why")).status(),
+                500,
+                "{reason:?}"
+            );
         }
     }
 
     #[test]
     fn an_event_shows_its_fields_with_defaults() {
-        let resumed = v1::event::Event::Resumed(v1::Resumed { expired: false, by: "<ada>".to_owned() });
-        let fields = event_fields(&v1::Event { event: Some(resumed), text: String::new() });
-        assert_eq!(fields, Some(("resumed".to_owned(), json!({ "expired": false, "by": "<ada>" }))));
+        let resumed = v1::event::Event::Resumed(v1::Resumed {
+            expired: false,
+            by: "<ada>".to_owned(),
+        });
+        let fields = event_fields(&v1::Event {
+            event: Some(resumed),
+            text: String::new(),
+        });
+        assert_eq!(
+            fields,
+            Some((
+                "resumed".to_owned(),
+                json!({ "expired": false, "by": "<ada>" })
+            ))
+        );
     }
 }

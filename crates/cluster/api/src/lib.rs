@@ -24,7 +24,13 @@ pub mod view;
 
 /// The generated types of `proto/twinsite/v1`.
 pub mod v1 {
-    #![allow(unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic, rustdoc::all)]
+    #![allow(
+        unreachable_pub,
+        unused_qualifications,
+        clippy::all,
+        clippy::pedantic,
+        rustdoc::all
+    )]
     include!("../generated/twinsite.v1.rs");
 }
 
@@ -34,7 +40,8 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/twinsite.v1.
 pub const ERROR_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
 
 pub use backend::{
-    ApiBackend, DrillCall, DrillMessages, DrillSource, DrillUpdates, MoveResponse, Mutation, RoomLocation,
+    ApiBackend, DrillCall, DrillMessages, DrillSource, DrillUpdates, MoveResponse, Mutation,
+    RoomLocation,
 };
 pub use caller::CallerCheck;
 pub use client::{Client, ClientOptions, ClientTls, MembersObserver, WatchMessage};

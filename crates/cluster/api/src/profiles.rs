@@ -12,23 +12,35 @@ const ROUND_TRIPS: u32 = 3;
 type Worst = Option<(Duration, String)>;
 
 fn measured(checks: &[v1::HostCheck]) -> impl Iterator<Item = (&str, &v1::TimingMargins)> {
-    checks.iter().filter_map(|check| Some((check.node_name.as_str(), check.margins.as_ref()?)))
+    checks
+        .iter()
+        .filter_map(|check| Some((check.node_name.as_str(), check.margins.as_ref()?)))
 }
 
 fn longest_round_trip(checks: &[v1::HostCheck]) -> Worst {
     let all = measured(checks).filter(|(_, margins)| !margins.farthest_voter.is_empty());
     let (node, margins) =
         all.max_by(|(_, one), (_, other)| one.round_trip_ms.total_cmp(&other.round_trip_ms))?;
-    let v1::TimingMargins { farthest_voter, round_trip_ms, .. } = margins;
+    let v1::TimingMargins {
+        farthest_voter,
+        round_trip_ms,
+        ..
+    } = margins;
     let time = Duration::try_from_secs_f64(round_trip_ms / 1e3).ok()?;
-    Some((time, format!("a round trip from {node} to {farthest_voter} takes {round_trip_ms:.1} ms")))
+    Some((
+        time,
+        format!("a round trip from {node} to {farthest_voter} takes {round_trip_ms:.1} ms"),
+    ))
 }
 
 fn longest_delay(checks: &[v1::HostCheck]) -> Worst {
-    let all =
-        measured(checks).filter_map(|(node, margins)| Some((margins.renewal_delays.last()?.max_ms, node)));
+    let all = measured(checks)
+        .filter_map(|(node, margins)| Some((margins.renewal_delays.last()?.max_ms, node)));
     let (ms, node) = all.max()?;
-    Some((Duration::from_millis(ms.into()), format!("a renewal of {node} was up to {ms} ms late")))
+    Some((
+        Duration::from_millis(ms.into()),
+        format!("a renewal of {node} was up to {ms} ms late"),
+    ))
 }
 
 /// Returns the assessment of each profile; none without measurements.
@@ -39,22 +51,49 @@ pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
         let limits = [
             (ProfileFit::TooShort, &round_trip, timing.round_trip_max()),
             (ProfileFit::TooShort, &delay, timing.renewal_delay_max()),
-            (ProfileFit::Tight, &round_trip, timing.round_trip_max() / ROUND_TRIPS),
-            (ProfileFit::Tight, &delay, (timing.lease / 2).saturating_sub(timing.renew)),
+            (
+                ProfileFit::Tight,
+                &round_trip,
+                timing.round_trip_max() / ROUND_TRIPS,
+            ),
+            (
+                ProfileFit::Tight,
+                &delay,
+                (timing.lease / 2).saturating_sub(timing.renew),
+            ),
         ];
         let exceeded = limits.into_iter().find_map(|(fit, worst, limit)| {
             let (_, what) = worst.as_ref().filter(|(time, _)| *time > limit)?;
-            let verb = if fit == ProfileFit::TooShort { "must" } else { "should" };
-            Some((fit, format!("{what}, and {verb} stay within {} ms", limit.as_millis())))
+            let verb = if fit == ProfileFit::TooShort {
+                "must"
+            } else {
+                "should"
+            };
+            Some((
+                fit,
+                format!("{what}, and {verb} stay within {} ms", limit.as_millis()),
+            ))
         });
         let (fit, reason) = exceeded.unwrap_or((ProfileFit::Fits, String::new()));
-        v1::ProfileAssessment { profile: profile.to_string(), fit: fit.into(), reason }
+        v1::ProfileAssessment {
+            profile: profile.to_string(),
+            fit: fit.into(),
+            reason,
+        }
     };
-    Profile::ALL.into_iter().filter(|_| round_trip.is_some() || delay.is_some()).map(of).collect()
+    Profile::ALL
+        .into_iter()
+        .filter(|_| round_trip.is_some() || delay.is_some())
+        .map(of)
+        .collect()
 }
 
 /// Returns the refusal of a shorter heartbeat with which no node could lead.
-pub(crate) fn refusal(former: &Timing, wanted: &Timing, checks: &[v1::HostCheck]) -> Option<String> {
+pub(crate) fn refusal(
+    former: &Timing,
+    wanted: &Timing,
+    checks: &[v1::HostCheck],
+) -> Option<String> {
     let limit = Some(wanted.round_trip_max()).filter(|limit| *limit < former.round_trip_max())?;
     let (_, what) = longest_round_trip(checks).filter(|(time, _)| *time >= limit)?;
     let heartbeat = HumanDuration(limit);
@@ -64,10 +103,18 @@ pub(crate) fn refusal(former: &Timing, wanted: &Timing, checks: &[v1::HostCheck]
 }
 
 /// Returns the warning about a shorter lease that a measured renewal would have missed.
-pub(crate) fn warning(former: &Timing, wanted: &Timing, checks: &[v1::HostCheck]) -> Option<String> {
-    let limit = Some(wanted.renewal_delay_max()).filter(|limit| *limit < former.renewal_delay_max())?;
+pub(crate) fn warning(
+    former: &Timing,
+    wanted: &Timing,
+    checks: &[v1::HostCheck],
+) -> Option<String> {
+    let limit =
+        Some(wanted.renewal_delay_max()).filter(|limit| *limit < former.renewal_delay_max())?;
     let (_, what) = longest_delay(checks).filter(|(time, _)| *time > limit)?;
-    Some(format!("{what}; with a lease of {}, such a delay causes a failover", HumanDuration(wanted.lease)))
+    Some(format!(
+        "{what}; with a lease of {}, such a delay causes a failover",
+        HumanDuration(wanted.lease)
+    ))
 }
 
 #[cfg(test)]
@@ -77,13 +124,22 @@ mod tests {
 
     fn checks(round_trip_ms: f64, delay_ms: u32) -> [v1::HostCheck; 2] {
         let margins = v1::TimingMargins {
-            renewal_delays: [5, delay_ms].map(|max_ms| v1::DelayBucket { max_ms, count: 1 }).into(),
+            renewal_delays: [5, delay_ms]
+                .map(|max_ms| v1::DelayBucket { max_ms, count: 1 })
+                .into(),
             farthest_voter: "wit-1".to_owned(),
             round_trip_ms,
             ..v1::TimingMargins::default()
         };
         let older = v1::HostCheck::default();
-        [v1::HostCheck { node_name: "gra-1".to_owned(), margins: Some(margins), ..older.clone() }, older]
+        [
+            v1::HostCheck {
+                node_name: "gra-1".to_owned(),
+                margins: Some(margins),
+                ..older.clone()
+            },
+            older,
+        ]
     }
 
     #[test]
@@ -97,8 +153,10 @@ mod tests {
             (40.0, 50, [TooShort, Tight, Fits]),
             (200.0, 500, [TooShort, TooShort, Tight]),
         ] {
-            let found: Vec<_> =
-                assess(&checks(round_trip_ms, delay_ms)).iter().map(v1::ProfileAssessment::fit).collect();
+            let found: Vec<_> = assess(&checks(round_trip_ms, delay_ms))
+                .iter()
+                .map(v1::ProfileAssessment::fit)
+                .collect();
             assert_eq!(found, fits, "{round_trip_ms} ms, {delay_ms} ms late");
         }
         assert_eq!(assess(&[v1::HostCheck::default()]), []);
@@ -107,10 +165,24 @@ mod tests {
     #[test]
     fn only_a_change_to_shorter_timings_is_refused_or_warned_of() {
         let ([lan, region, wan], far) = (Profile::ALL.map(Timing::of), checks(90.0, 1_000));
-        assert!(refusal(&wan, &region, &far).unwrap().contains("from gra-1 to wit-1 takes 90.0 ms"));
-        assert!(warning(&wan, &region, &far).unwrap().contains("up to 1000 ms late"));
-        assert_eq!([refusal(&lan, &region, &far), warning(&lan, &region, &far)], [None, None]);
+        assert!(
+            refusal(&wan, &region, &far)
+                .unwrap()
+                .contains("from gra-1 to wit-1 takes 90.0 ms")
+        );
+        assert!(
+            warning(&wan, &region, &far)
+                .unwrap()
+                .contains("up to 1000 ms late")
+        );
+        assert_eq!(
+            [refusal(&lan, &region, &far), warning(&lan, &region, &far)],
+            [None, None]
+        );
         let near = checks(10.0, 350);
-        assert_eq!([refusal(&wan, &region, &near), warning(&wan, &region, &near)], [None, None]);
+        assert_eq!(
+            [refusal(&wan, &region, &near), warning(&wan, &region, &near)],
+            [None, None]
+        );
     }
 }

@@ -45,8 +45,11 @@ impl RawCall {
         S::Error: Into<Box<dyn Error + Send + Sync>>,
     {
         let failed = |error: S::Error| Status::from_error(error.into());
-        poll_fn(|context| to.poll_ready(context)).await.map_err(failed)?;
-        let request = Request::from_parts(self.head.clone(), Body::new(Full::new(self.frame.clone())));
+        poll_fn(|context| to.poll_ready(context))
+            .await
+            .map_err(failed)?;
+        let request =
+            Request::from_parts(self.head.clone(), Body::new(Full::new(self.frame.clone())));
         let response = to.call(request).await.map_err(failed)?;
         match Status::from_header_map(response.headers()) {
             Some(status) if status.code() != Code::Ok => Err(status),

@@ -38,9 +38,15 @@ impl JsonSize {
 /// Checks the size of a field that holds a specification, or a part of one.
 pub(crate) fn check_json_field(field: &str, text: &str) -> Result<(), ApiError> {
     let JsonSize { objects, values } = JsonSize::of(text.as_bytes());
-    for (count, max, unit) in [(objects, OBJECTS_MAX, "objects"), (values, VALUES_MAX, "values")] {
+    for (count, max, unit) in [
+        (objects, OBJECTS_MAX, "objects"),
+        (values, VALUES_MAX, "values"),
+    ] {
         if count > max {
-            return Err(ApiError::invalid_field(field, format!("it has {count} {unit}; send at most {max}")));
+            return Err(ApiError::invalid_field(
+                field,
+                format!("it has {count} {unit}; send at most {max}"),
+            ));
         }
     }
     Ok(())
@@ -48,7 +54,11 @@ pub(crate) fn check_json_field(field: &str, text: &str) -> Result<(), ApiError> 
 
 /// Counts the fields of a message and of the messages in it. It stops above `max`, and where a decoder would fail.
 /// No request contains its own type, so the descriptors bound the recursion.
-pub(crate) fn protobuf_values(descriptor: &MessageDescriptor, mut message: &[u8], max: usize) -> usize {
+pub(crate) fn protobuf_values(
+    descriptor: &MessageDescriptor,
+    mut message: &[u8],
+    max: usize,
+) -> usize {
     let mut values = 0;
     while values <= max
         && !message.is_empty()
@@ -62,7 +72,8 @@ pub(crate) fn protobuf_values(descriptor: &MessageDescriptor, mut message: &[u8]
         let mut content = &before[..before.len() - message.len()];
         if wire_type == WireType::LengthDelimited
             && decode_varint(&mut content).is_ok()
-            && let Some(Kind::Message(inner)) = descriptor.get_field(number).map(|field| field.kind())
+            && let Some(Kind::Message(inner)) =
+                descriptor.get_field(number).map(|field| field.kind())
         {
             values += protobuf_values(&inner, content, max);
         }
@@ -78,7 +89,10 @@ mod tests {
     fn json_within_a_string_is_one_value() {
         assert_eq!(
             JsonSize::of(br#"{"a": "{[,\",\\", "b": [1, {"c": 2}]}"#),
-            JsonSize { objects: 2, values: 5 }
+            JsonSize {
+                objects: 2,
+                values: 5
+            }
         );
     }
 }

@@ -37,11 +37,17 @@ impl CallerAccess {
             certificates = Arc::new(vec![forwarded.certificate]);
             holder = check(&certificates);
         }
-        Self { check: Arc::clone(check), certificates, holder }
+        Self {
+            check: Arc::clone(check),
+            certificates,
+            holder,
+        }
     }
 
     pub(crate) fn certificate(&self) -> &[u8] {
-        self.certificates.first().map_or(&[][..], |certificate| certificate)
+        self.certificates
+            .first()
+            .map_or(&[][..], |certificate| certificate)
     }
 
     /// Fails if the caller has lost its access since the call began.

@@ -26,7 +26,12 @@ use tonic::codegen::{Service, StdError};
 use tonic::service::Routes;
 
 /// Returns the routes of the API port. `others` are further gRPC services, such as reflection.
-pub fn routes(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck, others: Routes) -> Routes {
+pub fn routes(
+    backend: Arc<dyn ApiBackend>,
+    hub: WatchHub,
+    caller: CallerCheck,
+    others: Routes,
+) -> Routes {
     let services = services(Arc::clone(&backend), hub, Arc::clone(&caller)).prepare();
     let entry = Entry {
         forwarder: Arc::new(Forwarder::new(backend, services)),
@@ -35,7 +40,10 @@ pub fn routes(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck, 
         limiter: CallLimiter::default(),
         unread: UnreadBytes::default(),
     };
-    Routes::default().into_axum_router().fallback_service(entry).into()
+    Routes::default()
+        .into_axum_router()
+        .fallback_service(entry)
+        .into()
 }
 
 #[derive(Clone)]
@@ -50,14 +58,22 @@ struct Entry {
 impl Entry {
     async fn respond(self, request: Request<Body>) -> Result<Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
-        let access =
-            CallerAccess::of(&self.caller, &tonic::Request::from_http(Request::from_parts(head.clone(), ())));
+        let access = CallerAccess::of(
+            &self.caller,
+            &tonic::Request::from_http(Request::from_parts(head.clone(), ())),
+        );
         Ok(if !is_grpc(&head.headers) {
-            self.json(head, body, access).await.unwrap_or_else(|error| error_response(&error))
+            self.json(head, body, access)
+                .await
+                .unwrap_or_else(|error| error_response(&error))
         } else if head.uri.path().starts_with(PATH_PREFIX) {
-            self.grpc(head, body, access).await.unwrap_or_else(Status::into_http)
+            self.grpc(head, body, access)
+                .await
+                .unwrap_or_else(Status::into_http)
         } else {
-            self.other(Request::from_parts(head, body), access).await.unwrap_or_else(Status::into_http)
+            self.other(Request::from_parts(head, body), access)
+                .await
+                .unwrap_or_else(Status::into_http)
         })
     }
 
@@ -79,8 +95,10 @@ impl Entry {
         mut body: Body,
         access: CallerAccess,
     ) -> Result<Response<Body>, ApiError> {
-        let (text, permit) =
-            self.read(&head, &mut body, &access).await.inspect_err(|_| request_body::discard(body))?;
+        let (text, permit) = self
+            .read(&head, &mut body, &access)
+            .await
+            .inspect_err(|_| request_body::discard(body))?;
         let call = JsonCall::parse(head, text)?;
         let (path, certificate) = (call.grpc().path().to_owned(), access.certificate().into());
         let response = self.execute(call.grpc(), access, permit).await?;
@@ -99,10 +117,17 @@ impl Entry {
             return Ok(response);
         }
         let is_stream = method(path).is_some_and(|method| method.is_server_streaming());
-        self.unread.clone().limit(certificate, response, is_stream).await
+        self.unread
+            .clone()
+            .limit(certificate, response, is_stream)
+            .await
     }
 
-    async fn other(mut self, request: Request<Body>, access: CallerAccess) -> Result<Response<Body>, Status> {
+    async fn other(
+        mut self,
+        request: Request<Body>,
+        access: CallerAccess,
+    ) -> Result<Response<Body>, Status> {
         let permit = self.limiter.admit(access.certificate())?;
         let Ok(response) = access.during(self.others.call(request)).await?;
         Ok(response.map(|body| access.guard(body, permit)))
@@ -117,7 +142,11 @@ impl Entry {
     ) -> Result<(Bytes, CallPermit), ApiError> {
         access.holder.clone()?;
         let mut permit = self.limiter.admit(access.certificate())?;
-        let bytes = access.during(request_body::read(head, body, |bytes| permit.grow_to(bytes))).await??;
+        let bytes = access
+            .during(request_body::read(head, body, |bytes| {
+                permit.grow_to(bytes)
+            }))
+            .await??;
         Ok((bytes, permit))
     }
 
@@ -129,9 +158,17 @@ impl Entry {
     ) -> Result<Response<Body>, Status> {
         let executing = Box::pin(self.forwarder.call(call));
         // A change always reports its result. It may be the withdrawal of the caller's own certificate.
-        let response = if is_read(call.path()) { access.during(executing).await? } else { executing.await }?;
+        let response = if is_read(call.path()) {
+            access.during(executing).await?
+        } else {
+            executing.await
+        }?;
         let is_stream = method(call.path()).is_some_and(|method| method.is_server_streaming());
-        Ok(if is_stream { response.map(|body| access.guard(body, permit)) } else { response })
+        Ok(if is_stream {
+            response.map(|body| access.guard(body, permit))
+        } else {
+            response
+        })
     }
 }
 

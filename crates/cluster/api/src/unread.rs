@@ -65,15 +65,20 @@ impl UnreadBytes {
             return Ok(data);
         }
         let mut all = self.0.lock();
-        if all.get(certificate).is_some_and(|own| *own >= CALLER_BYTES_MAX)
+        if all
+            .get(certificate)
+            .is_some_and(|own| *own >= CALLER_BYTES_MAX)
             || all.values().sum::<usize>() >= NODE_BYTES_MAX
         {
-            let problem =
-                "too many responses are unread at this node: read or cancel your open calls, and retry";
+            let problem = "too many responses are unread at this node: read or cancel your open calls, and retry";
             return Err(ApiError::new(ErrorReason::Busy, problem));
         }
         *all.entry(Arc::clone(certificate)).or_default() += data.len();
-        Ok(Bytes::from_owner(CountedData { data, all: self.clone(), certificate: Arc::clone(certificate) }))
+        Ok(Bytes::from_owner(CountedData {
+            data,
+            all: self.clone(),
+            certificate: Arc::clone(certificate),
+        }))
     }
 }
 
@@ -86,7 +91,9 @@ impl AsRef<[u8]> for CountedData {
 impl Drop for CountedData {
     fn drop(&mut self) {
         let mut all = self.all.0.lock();
-        let Some(own) = all.get_mut(&self.certificate) else { return };
+        let Some(own) = all.get_mut(&self.certificate) else {
+            return;
+        };
         *own -= self.data.len();
         if *own == 0 {
             all.remove(&self.certificate);
@@ -103,10 +110,15 @@ mod tests {
         let unread = UnreadBytes::default();
         let respond = |caller: u8, bytes| {
             let body = Body::new(Full::new(Bytes::from(vec![0; bytes])));
-            unread.clone().limit([caller].into(), Response::new(body), false)
+            unread
+                .clone()
+                .limit([caller].into(), Response::new(body), false)
         };
         let held = respond(1, CALLER_BYTES_MAX).await.unwrap();
-        assert_eq!(ApiError::from(respond(1, FREE_BYTES + 1).await.unwrap_err()).reason, ErrorReason::Busy);
+        assert_eq!(
+            ApiError::from(respond(1, FREE_BYTES + 1).await.unwrap_err()).reason,
+            ErrorReason::Busy
+        );
         assert!(respond(1, FREE_BYTES).await.is_ok() && respond(2, FREE_BYTES + 1).await.is_ok());
         drop(held);
         assert!(unread.0.lock().is_empty());

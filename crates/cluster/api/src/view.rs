@@ -12,19 +12,32 @@ pub struct NodeView {
 
 impl From<v1::GetStateResponse> for NodeView {
     fn from(response: v1::GetStateResponse) -> Self {
-        Self { response, ..Self::default() }
+        Self {
+            response,
+            ..Self::default()
+        }
     }
 }
 
 impl NodeView {
     pub fn leads(&self) -> bool {
-        self.response.has_quorum && self.response.health.as_ref().is_some_and(|it| it.leader == Some(it.node))
+        self.response.has_quorum
+            && self
+                .response
+                .health
+                .as_ref()
+                .is_some_and(|it| it.leader == Some(it.node))
     }
 
     /// Returns a key that is greater for a newer view. A restored cluster counts its revisions again.
     pub fn recency(&self) -> impl Ord + use<> {
         let generation = self.response.state.as_ref().map(|state| state.generation);
-        (self.response.has_quorum, generation, self.response.revision, self.leads())
+        (
+            self.response.has_quorum,
+            generation,
+            self.response.revision,
+            self.leads(),
+        )
     }
 
     fn term(&self) -> Option<u64> {
@@ -53,13 +66,19 @@ impl<'a> ClusterView<'a> {
         let views: Vec<_> = views.into_iter().collect();
         let newest = *views.iter().max_by_key(|view| view.recency())?;
         // A leader that was just cut off still claims a quorum, but in an older term.
-        let leaders = views.iter().copied().filter(|view| view.leads() && view.term() >= newest.term());
+        let leaders = views
+            .iter()
+            .copied()
+            .filter(|view| view.leads() && view.term() >= newest.term());
         let leader = leaders.max_by_key(|view| view.term());
         Some(Self {
             state: newest.response.state.as_ref()?,
             newest: &newest.response,
             leader,
-            healths: views.iter().filter_map(|view| view.response.health.as_ref()).collect(),
+            healths: views
+                .iter()
+                .filter_map(|view| view.response.health.as_ref())
+                .collect(),
             best: leader.unwrap_or(newest),
         })
     }
@@ -74,47 +93,79 @@ impl<'a> ClusterView<'a> {
     }
 
     pub fn member(&self, node: u64) -> Option<&'a v1::Member> {
-        self.health()?.members.iter().find(|member| member.id == node)
+        self.health()?
+            .members
+            .iter()
+            .find(|member| member.id == node)
     }
 
     /// Whether a node is up: according to the leader, or else to the nodes that respond.
     pub fn is_up(&self, node: u64) -> bool {
-        let responds =
-            || self.healths.iter().any(|health| health.node == node || health.hears.contains(&node));
-        self.leader.and_then(|_| self.member(node)?.heard).unwrap_or_else(responds)
+        let responds = || {
+            self.healths
+                .iter()
+                .any(|health| health.node == node || health.hears.contains(&node))
+        };
+        self.leader
+            .and_then(|_| self.member(node)?.heard)
+            .unwrap_or_else(responds)
     }
 
     /// Returns the number of connections that a host keeps from before a move or a reload, if it has any.
     pub fn carried(&self, node: u64) -> Option<u32> {
-        self.member(node)?.carried_connections.filter(|count| *count > 0)
+        self.member(node)?
+            .carried_connections
+            .filter(|count| *count > 0)
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &'a v1::Member> + use<'a> {
-        self.health().into_iter().flat_map(|health| &health.members).filter(|member| member.votes)
+        self.health()
+            .into_iter()
+            .flat_map(|health| &health.members)
+            .filter(|member| member.votes)
     }
 
     /// Returns the names of the voters that are not up.
     pub fn missing_voters(&self) -> Vec<&'a str> {
-        self.voters().filter(|voter| !self.is_up(voter.id)).map(|voter| voter.name.as_str()).collect()
+        self.voters()
+            .filter(|voter| !self.is_up(voter.id))
+            .map(|voter| voter.name.as_str())
+            .collect()
     }
 
     /// Returns what kernels, probes and providers report about an address.
     pub fn truth(&self, ip: &str) -> Option<&'a v1::FloatingIpTruth> {
-        self.health()?.truths.iter().find(|truth| truth.floating_ip == ip)
+        self.health()?
+            .truths
+            .iter()
+            .find(|truth| truth.floating_ip == ip)
     }
 
     fn explanation(&self, ip: &str) -> Option<&'a v1::Explanation> {
-        self.best.explanations.iter().find(|explanation| explanation.floating_ip == ip)
+        self.best
+            .explanations
+            .iter()
+            .find(|explanation| explanation.floating_ip == ip)
     }
 
     /// Returns why an address is not routed to its committed owner, if that is the case.
     pub fn pending(&self, ip: &str) -> Option<&'a str> {
-        Some(&self.explanation(ip)?.quiet.iter().find(|quiet| quiet.code == "failover-pending")?.text)
+        Some(
+            &self
+                .explanation(ip)?
+                .quiet
+                .iter()
+                .find(|quiet| quiet.code == "failover-pending")?
+                .text,
+        )
     }
 
     /// Returns what a failure of the owner would cause, if the leader knows it.
     pub fn forecast(&self, ip: &str) -> Option<&'a v1::Forecast> {
-        self.explanation(ip)?.failover.as_ref().filter(|forecast| forecast.possible.is_some())
+        self.explanation(ip)?
+            .failover
+            .as_ref()
+            .filter(|forecast| forecast.possible.is_some())
     }
 
     /// Returns the problems according to the leader, or to a node without a quorum.
@@ -124,13 +175,18 @@ impl<'a> ClusterView<'a> {
 
     /// Removes the reason at the end of a line if a problem states it already.
     pub fn without_known_reason<'t>(&self, line: &'t str) -> &'t str {
-        let mut known =
-            self.problems().iter().flat_map(|it| std::iter::once(&it.title).chain(&it.consequences));
-        let Some((head, reason)) = line.split_once(": ") else { return line };
+        let mut known = self
+            .problems()
+            .iter()
+            .flat_map(|it| std::iter::once(&it.title).chain(&it.consequences));
+        let Some((head, reason)) = line.split_once(": ") else {
+            return line;
+        };
         // A problem about upstreams has the error of a probe, and a node's own line only refers to that.
         let is_about_upstreams = reason.contains("`twinsite upstream list`");
         let is_known = known.any(|text| {
-            text.rsplit_once(": ").is_some_and(|(_, end)| reason.ends_with(end))
+            text.rsplit_once(": ")
+                .is_some_and(|(_, end)| reason.ends_with(end))
                 || (is_about_upstreams && text.starts_with("No upstream is healthy"))
         });
         if is_known { head } else { line }
@@ -138,39 +194,71 @@ impl<'a> ClusterView<'a> {
 
     /// Returns the reasons against a failover as one line.
     pub fn why_no_failover(&self, forecast: &v1::Forecast) -> String {
-        forecast.why_not.iter().map(|line| self.without_known_reason(line)).collect::<Vec<_>>().join("; ")
+        forecast
+            .why_not
+            .iter()
+            .map(|line| self.without_known_reason(line))
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 
     /// Whether a node other than the owner could take an address now, if an operator asked.
     pub fn has_able_standby(&self, ip: &v1::FloatingIpState) -> bool {
         let owner = ip.owner.as_ref().map(|owner| owner.node);
-        let mut candidates = self.explanation(&ip.name).into_iter().flat_map(|it| &it.candidates);
+        let mut candidates = self
+            .explanation(&ip.name)
+            .into_iter()
+            .flat_map(|it| &it.candidates);
         candidates.any(|it| Some(it.node) != owner && it.rank.is_some() && it.grade != "dead")
     }
 
     /// Returns the site at which a second entrance and its first both are. The loss of that site takes both.
     pub fn shared_site<'i>(&self, ip: &'i v1::FloatingIpState) -> Option<&'i str> {
-        let first = self.state.floating_ips.iter().find(|first| first.name == ip.joins)?;
+        let first = self
+            .state
+            .floating_ips
+            .iter()
+            .find(|first| first.name == ip.joins)?;
         let site = &ip.owner.as_ref()?.site;
         (first.owner.as_ref()?.site == *site).then_some(site)
     }
 
     /// Returns the recorded outage of an address that still lasts.
     pub fn running_outage(&self, ip: &str) -> Option<&'a v1::Outage> {
-        self.state.outages.iter().find(|outage| outage.floating_ip == ip && outage.ended_ms == 0)
+        self.state
+            .outages
+            .iter()
+            .find(|outage| outage.floating_ip == ip && outage.ended_ms == 0)
     }
 
     /// Lists the sources that disagree with the committed owner.
     pub fn disagreements(&self, ip: &v1::FloatingIpState) -> Vec<String> {
-        let Some(truth) = self.truth(&ip.name) else { return Vec::new() };
+        let Some(truth) = self.truth(&ip.name) else {
+            return Vec::new();
+        };
         let agreed = ip.owner.as_ref().map(|owner| owner.node);
-        let held = truth.held_by.iter().filter(|holder| Some(holder.node) != agreed);
-        let held = held.map(|holder| format!("{} holds the address, but is not the owner", holder.node_name));
-        let answered = truth.outside.iter().filter(|probe| probe.node.is_some() && probe.node != agreed);
-        let answered =
-            answered.map(|probe| format!("{} got a response from {}", probe.asked_by, probe.node_name));
-        let silent = truth.outside.iter().filter(|probe| probe.node.is_none() && agreed.is_some());
-        let silent = silent.map(|probe| format!("{} got no answer: {}", probe.asked_by, probe.silent));
+        let held = truth
+            .held_by
+            .iter()
+            .filter(|holder| Some(holder.node) != agreed);
+        let held = held.map(|holder| {
+            format!(
+                "{} holds the address, but is not the owner",
+                holder.node_name
+            )
+        });
+        let answered = truth
+            .outside
+            .iter()
+            .filter(|probe| probe.node.is_some() && probe.node != agreed);
+        let answered = answered
+            .map(|probe| format!("{} got a response from {}", probe.asked_by, probe.node_name));
+        let silent = truth
+            .outside
+            .iter()
+            .filter(|probe| probe.node.is_none() && agreed.is_some());
+        let silent =
+            silent.map(|probe| format!("{} got no answer: {}", probe.asked_by, probe.silent));
         let lossy = truth.outside.iter().filter(|probe| probe.lossy);
         let lossy = lossy.map(|probe| format!("many large probes of {} fail", probe.asked_by));
         held.chain(answered).chain(silent).chain(lossy).collect()
@@ -180,7 +268,9 @@ impl<'a> ClusterView<'a> {
 impl v1::Operation {
     /// Returns the kind of move as people read it.
     pub fn title(&self) -> &'static str {
-        let known = convert::kind(self.kind()).ok().zip(convert::reason(self.reason()).ok());
+        let known = convert::kind(self.kind())
+            .ok()
+            .zip(convert::reason(self.reason()).ok());
         known.map_or("move", |(kind, reason)| kind.title(reason))
     }
 }
@@ -188,8 +278,12 @@ impl v1::Operation {
 impl v1::CheckHostsResponse {
     /// Returns a warning if hosts may still found a cluster. It is no difference, because a new cluster has it too.
     pub fn bootstrap_warning(&self) -> Option<String> {
-        let founders: Vec<_> =
-            self.hosts.iter().filter(|host| host.bootstrap).map(|host| &*host.node_name).collect();
+        let founders: Vec<_> = self
+            .hosts
+            .iter()
+            .filter(|host| host.bootstrap)
+            .map(|host| &*host.node_name)
+            .collect();
         (!founders.is_empty()).then(|| {
             format!(
                 "{}: remove `bootstrap = true` from node.toml, or hosts that lose their disks can found a second cluster",
@@ -202,13 +296,21 @@ impl v1::CheckHostsResponse {
 impl v1::Outage {
     /// Returns its length so far.
     pub const fn length_ms(&self, now_ms: u64) -> u64 {
-        (if self.ended_ms == 0 { now_ms } else { self.ended_ms }).saturating_sub(self.began_ms)
+        (if self.ended_ms == 0 {
+            now_ms
+        } else {
+            self.ended_ms
+        })
+        .saturating_sub(self.began_ms)
     }
 }
 
 impl v1::Availability {
     /// Returns the share of the time in which the address was served.
-    #[expect(clippy::cast_precision_loss, reason = "30 days have far fewer milliseconds than a float holds")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "30 days have far fewer milliseconds than a float holds"
+    )]
     pub fn percent(&self) -> f64 {
         100.0 - 100.0 * self.down_ms.min(self.window_ms) as f64 / self.window_ms.max(1) as f64
     }
@@ -219,8 +321,10 @@ impl v1::Availability {
         if self.outages == 0 {
             return format!("100 % in the last {window}: no outage");
         }
-        let (bound, percent) =
-            (if self.at_least { "at most " } else { "" }, (self.percent() * 1e4).floor() / 1e4);
+        let (bound, percent) = (
+            if self.at_least { "at most " } else { "" },
+            (self.percent() * 1e4).floor() / 1e4,
+        );
         let outages = if self.outages == 1 {
             "1 outage of".to_owned()
         } else {
@@ -247,15 +351,25 @@ pub fn duration(ms: u64) -> String {
 
 /// Formats the length of an outage, which may be a lower bound.
 pub fn outage_length(ms: u64, at_least: bool) -> String {
-    format!("{}{}", if at_least { "at least " } else { "" }, duration(ms))
+    format!(
+        "{}{}",
+        if at_least { "at least " } else { "" },
+        duration(ms)
+    )
 }
 
 impl v1::Forecast {
     /// Describes the expected outages, each with its basis.
     pub fn outages(&self) -> String {
-        let (crash, silence) =
-            (prediction_basis(self.after_crash_moves), prediction_basis(self.after_silence_moves));
-        let Self { after_crash_ms, after_silence_ms, .. } = self;
+        let (crash, silence) = (
+            prediction_basis(self.after_crash_moves),
+            prediction_basis(self.after_silence_moves),
+        );
+        let Self {
+            after_crash_ms,
+            after_silence_ms,
+            ..
+        } = self;
         format!(
             "about {after_crash_ms} ms after a crash ({crash}), {after_silence_ms} ms after silence ({silence})"
         )
@@ -264,12 +378,19 @@ impl v1::Forecast {
 
 /// Describes the connections that a host keeps from before a move or a reload.
 pub fn carrying(count: u32) -> String {
-    format!("still carries {count} connection{}", if count == 1 { "" } else { "s" })
+    format!(
+        "still carries {count} connection{}",
+        if count == 1 { "" } else { "s" }
+    )
 }
 
 /// Describes the basis of a prediction: the configured timings, or past moves.
 pub fn prediction_basis(moves: u32) -> String {
-    if moves == 0 { "by the timings".to_owned() } else { format!("based on {moves} moves") }
+    if moves == 0 {
+        "by the timings".to_owned()
+    } else {
+        format!("based on {moves} moves")
+    }
 }
 
 #[cfg(test)]
@@ -279,9 +400,22 @@ mod tests {
     #[test]
     fn a_later_generation_outranks_a_higher_revision() {
         let view = |generation, revision| {
-            let state = Some(v1::State { generation, ..v1::State::default() });
-            NodeView::from(v1::GetStateResponse { state, revision, ..v1::GetStateResponse::default() })
+            let state = Some(v1::State {
+                generation,
+                ..v1::State::default()
+            });
+            NodeView::from(v1::GetStateResponse {
+                state,
+                revision,
+                ..v1::GetStateResponse::default()
+            })
         };
-        assert_eq!(ClusterView::of(&[view(2, 5), view(1, 900)]).unwrap().newest.revision, 5);
+        assert_eq!(
+            ClusterView::of(&[view(2, 5), view(1, 900)])
+                .unwrap()
+                .newest
+                .revision,
+            5
+        );
     }
 }

@@ -1,5 +1,9 @@
 //! Checks that the API's names follow buf's STANDARD rule set, so that they are predictable.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
@@ -8,7 +12,11 @@ use twinsite_api::FILE_DESCRIPTOR_SET;
 
 fn files() -> Vec<FileDescriptorProto> {
     let set = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
-    let ours: Vec<_> = set.file.into_iter().filter(|file| file.name().starts_with("twinsite/")).collect();
+    let ours: Vec<_> = set
+        .file
+        .into_iter()
+        .filter(|file| file.name().starts_with("twinsite/"))
+        .collect();
     assert!(ours.len() >= 8, "files are missing from the descriptor set");
     ours
 }
@@ -20,7 +28,9 @@ fn is_camel(name: &str) -> bool {
 
 fn is_snake(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_lowercase())
-        && name.chars().all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_')
+        && name
+            .chars()
+            .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_')
 }
 
 fn upper_snake(camel: &str) -> String {
@@ -52,7 +62,12 @@ fn check_message(of: &DescriptorProto) {
     let mut numbers = BTreeSet::new();
     for field in &of.field {
         assert!(is_snake(field.name()), "{}.{}", of.name(), field.name());
-        assert!(numbers.insert(field.number()), "{}.{} uses a number twice", of.name(), field.name());
+        assert!(
+            numbers.insert(field.number()),
+            "{}.{} uses a number twice",
+            of.name(),
+            field.name()
+        );
         let time_like = field.name().ends_with("_seconds") || field.name().ends_with("_time");
         assert!(
             !time_like,
@@ -86,7 +101,10 @@ fn services_and_their_calls() {
             assert!(is_camel(name));
             assert_eq!(method.input_type(), format!(".twinsite.v1.{name}Request"));
             assert_eq!(method.output_type(), format!(".twinsite.v1.{name}Response"));
-            assert!(used.insert(name.to_owned()), "{name} is the name of two calls");
+            assert!(
+                used.insert(name.to_owned()),
+                "{name} is the name of two calls"
+            );
         }
     }
     assert!(used.len() >= 15, "{used:?}");
@@ -123,13 +141,23 @@ fn changes_carry_a_request_id() {
     let repeatable = ["TransferLeadership", "MoveRoom", "InstallCertificate"];
     let files = files();
     let messages: Vec<_> = files.iter().flat_map(|file| &file.message_type).collect();
-    for method in files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method) {
+    for method in files
+        .iter()
+        .flat_map(|file| &file.service)
+        .flat_map(|service| &service.method)
+    {
         if reads.contains(&method.name()) || repeatable.contains(&method.name()) {
             continue;
         }
         let request = format!("{}Request", method.name());
-        let message = messages.iter().find(|message| message.name() == request).unwrap();
-        let mutation = message.field.iter().any(|field| field.type_name() == ".twinsite.v1.Mutation");
+        let message = messages
+            .iter()
+            .find(|message| message.name() == request)
+            .unwrap();
+        let mutation = message
+            .field
+            .iter()
+            .any(|field| field.type_name() == ".twinsite.v1.Mutation");
         assert!(mutation, "{request} carries no Mutation");
     }
 }

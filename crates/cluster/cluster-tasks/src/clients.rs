@@ -87,11 +87,16 @@ impl ClientTraffic {
         ip: &FloatingIpName,
         timeout: Duration,
     ) -> BoxFuture<'static, ()> {
-        let (handover, connections, ip) =
-            (self.finish_handover::<M>(ip, timeout), Arc::clone(&self.connections), ip.clone());
+        let (handover, connections, ip) = (
+            self.finish_handover::<M>(ip, timeout),
+            Arc::clone(&self.connections),
+            ip.clone(),
+        );
         async move {
             handover.await;
-            connections.close(&ip, LeaseStopReason::Planned, timeout).await;
+            connections
+                .close(&ip, LeaseStopReason::Planned, timeout)
+                .await;
         }
         .boxed()
     }
@@ -112,7 +117,10 @@ impl<M: NodeRuntime> DataPlane for LeasedDataPlane<M> {
             if why == LeaseStopReason::Planned {
                 self.0.finish_handover::<M>(ip, timeout / 2).await;
             }
-            self.0.connections.close(ip, why, deadline.since(M::boot_now())).await;
+            self.0
+                .connections
+                .close(ip, why, deadline.since(M::boot_now()))
+                .await;
         })
     }
 
@@ -125,7 +133,12 @@ impl<M: NodeRuntime> DataPlane for LeasedDataPlane<M> {
 struct RoutedDataPlane;
 
 impl DataPlane for RoutedDataPlane {
-    fn close<'a>(&'a self, _: &'a FloatingIpName, _: LeaseStopReason, _: Duration) -> ProviderFuture<'a, ()> {
+    fn close<'a>(
+        &'a self,
+        _: &'a FloatingIpName,
+        _: LeaseStopReason,
+        _: Duration,
+    ) -> ProviderFuture<'a, ()> {
         Box::pin(std::future::ready(()))
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use twinsite_model::spec::{ProviderKind, from_toml};
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    ClusterSpec, FloatingIpName, Incarnation, NodeId, Operation, OperationId, OperationKind, Outcome, Owner,
-    ProviderCallId, Reason, State, Step, StepRecord, StepResult, Token, WallTime,
+    ClusterSpec, FloatingIpName, Incarnation, NodeId, Operation, OperationId, OperationKind,
+    Outcome, Owner, ProviderCallId, Reason, State, Step, StepRecord, StepResult, Token, WallTime,
 };
 
 /// Returns the example of `deploy/`. Nodes 1 and 2 are at `gra`, and 3 and 4 at `sbg`.
@@ -20,7 +20,13 @@ pub(crate) fn ip() -> FloatingIpName {
 
 pub(crate) fn owner(node: u64, epoch: u64) -> Owner {
     let (node, token) = (NodeId(node), Token::new(1, epoch));
-    Owner { node, incarnation: Incarnation(1), token, since: WallTime::default(), revoked: false }
+    Owner {
+        node,
+        incarnation: Incarnation(1),
+        token,
+        since: WallTime::default(),
+        revoked: false,
+    }
 }
 
 /// Returns a move from node 1 to node 3 that has begun these steps.
@@ -56,10 +62,16 @@ pub(crate) fn moved_state(observed: StepResult) -> State {
     (spec.floating_ips[0].provider, spec.floating_ips[0].address) =
         (ProviderKind::Ovh, [203, 0, 113, 10].into());
     let mut operation = moving(OperationKind::Switchover, &[Step::Drain, Step::Observe]);
-    operation.steps.iter_mut().for_each(|step| step.finished = Some((at, observed)));
+    operation
+        .steps
+        .iter_mut()
+        .for_each(|step| step.finished = Some((at, observed)));
     (operation.token, operation.ended) = (Some(owner.token), Some((at, Outcome::Unverified)));
-    let entry =
-        FloatingIpState { owner: Some(owner), last_call: ProviderCallId(2), ..FloatingIpState::default() };
+    let entry = FloatingIpState {
+        owner: Some(owner),
+        last_call: ProviderCallId(2),
+        ..FloatingIpState::default()
+    };
     State {
         spec: Some(Arc::new(spec)),
         floating_ips: [(ip(), entry)].into_iter().collect(),

@@ -1,5 +1,8 @@
 #![doc = include_str!("../OVERVIEW.md")]
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests live by the real clock"))]
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests live by the real clock")
+)]
 
 mod address;
 mod clients;
@@ -22,8 +25,8 @@ mod wiring;
 pub use address::announcing::InstanceClient;
 pub use address::arrivals::{Arrival, Arrivals};
 pub use address::connections::{
-    ChangedConnections, ConnectionReplicator, ConnectionSync, Connections, OpenConnections, PIECE_MAX,
-    SyncChunk, SyncError, SyncMessage, SyncTargets,
+    ChangedConnections, ConnectionReplicator, ConnectionSync, Connections, OpenConnections,
+    PIECE_MAX, SyncChunk, SyncError, SyncMessage, SyncTargets,
 };
 pub use address::floating_ip_driver::{
     DataPlane, FloatingIpDeps, FloatingIpHandle, FloatingIpHandles, GuardianApi, ServedPorts,
@@ -38,10 +41,16 @@ pub use context::NodeContext;
 pub use leader::controller_task::{ControllerBusy, ControllerHandle};
 pub use leader::membership_reconciler::{BootstrapInput, MembershipReconciler};
 pub use leader::recovery::{LostNode, PendingRecovery, RecoveryNote, pending_recovery};
-pub use leader::transfer_leadership::{transfer_leadership, transfer_leadership_to, wait_for_redis_handover};
+pub use leader::transfer_leadership::{
+    transfer_leadership, transfer_leadership_to, wait_for_redis_handover,
+};
 pub use observe::faults::Faults;
-pub use observe::outside::{ExternalProbeResult, ExternalProbeResults, ExternalProber, PortResults};
-pub use observe::paths::quality::{PATH_CHECK_INTERVAL, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSize};
+pub use observe::outside::{
+    ExternalProbeResult, ExternalProbeResults, ExternalProber, PortResults,
+};
+pub use observe::paths::quality::{
+    PATH_CHECK_INTERVAL, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSize,
+};
 pub use observe::paths::{HostNetwork, HostSurvey, PathFindings, PathMonitor};
 pub use observe::report_builder::{
     ClientActivity, HostFacts, HostObservations, PreflightFailures, ProxyFacts, ReportBuilder,
@@ -56,14 +65,14 @@ pub use peer::quorum::QuorumWatch;
 pub use peer::report::{ObservationChange, ProbeSource};
 pub use reconcile::{NodeHooks, StaleConnections, StateReconciler};
 pub use redis::{
-    HeldPermit, LocalRedisStatus, PermitClient, PermitGrant, PermitHolder, PermitIssuer, RedisControl,
-    RedisEndpointStatus, RedisObservation, RedisPosition, RedisRoleChange, RedisRoleReconciler,
-    RedisRouteUpdate, renew_from_peers,
+    HeldPermit, LocalRedisStatus, PermitClient, PermitGrant, PermitHolder, PermitIssuer,
+    RedisControl, RedisEndpointStatus, RedisObservation, RedisPosition, RedisRoleChange,
+    RedisRoleReconciler, RedisRouteUpdate, renew_from_peers,
 };
 pub use relay::{
-    CallClients, CallTunnel, ClientSockets, FlowChange, ForwarderStatus, HandoverError, KeptSocket, Relay,
-    RelayChannel, RelayDialer, RelayEnd, RelayKernel, RelayMessage, TcpHeader, can_keep, model_packet,
-    relay_timeout,
+    CallClients, CallTunnel, ClientSockets, FlowChange, ForwarderStatus, HandoverError, KeptSocket,
+    Relay, RelayChannel, RelayDialer, RelayEnd, RelayKernel, RelayMessage, TcpHeader, can_keep,
+    model_packet, relay_timeout,
 };
 pub use runtime::{NodeRuntime, set_urgent_runtime, urgent_runtime};
 pub use supervise::{Supervisor, TaskFailure, TaskStatus, record_success};

@@ -169,7 +169,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// Runs a pass if a route or a closure has changed, or if the end of a move can now be completed.
     fn check_observations(&mut self) {
         let state = Arc::clone(&self.applied);
-        let has_changed = self.observe_arrivals(&state) || self.closed_entrances(&state) != self.closed;
+        let has_changed =
+            self.observe_arrivals(&state) || self.closed_entrances(&state) != self.closed;
         if self.complete_arrivals(&state) || has_changed {
             self.reconcile(&state);
         } else {
@@ -179,16 +180,35 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     }
 
     fn closed_entrances(&self, state: &State) -> BTreeSet<FloatingIpName> {
-        let age = self.context.quorum.age::<M>().unwrap_or_else(|| M::boot_now().since(self.started_at));
+        let age = self
+            .context
+            .quorum
+            .age::<M>()
+            .unwrap_or_else(|| M::boot_now().since(self.started_at));
         closures::closed_entrances(state, age)
     }
 
     fn disconnect_closed(&self) {
-        let Some(traffic) = self.traffic.as_ref().filter(|_| !self.closed.is_empty()) else { return };
-        for ip in traffic.connections.served().into_iter().filter(|ip| self.closed.contains(ip)) {
+        let Some(traffic) = self.traffic.as_ref().filter(|_| !self.closed.is_empty()) else {
+            return;
+        };
+        for ip in traffic
+            .connections
+            .served()
+            .into_iter()
+            .filter(|ip| self.closed.contains(ip))
+        {
             let connections = Arc::clone(&traffic.connections);
-            let closing = async move { connections.close(&ip, LeaseStopReason::Planned, GOODBYE).await };
-            drop(M::spawn(self.context.supervisor.step("the closure of an entrance", closing)));
+            let closing = async move {
+                connections
+                    .close(&ip, LeaseStopReason::Planned, GOODBYE)
+                    .await
+            };
+            drop(M::spawn(
+                self.context
+                    .supervisor
+                    .step("the closure of an entrance", closing),
+            ));
         }
     }
 
@@ -212,7 +232,12 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         self.complete_arrivals(state);
         if let Some(traffic) = &self.traffic {
             if let Ok(relay) = &traffic.relay {
-                relay.follow::<M>(state, self.context.incarnation, &self.arrivals, &self.context.ip_driver);
+                relay.follow::<M>(
+                    state,
+                    self.context.incarnation,
+                    &self.arrivals,
+                    &self.context.ip_driver,
+                );
             }
             self.drains.reconcile(state, &self.context, traffic);
         }
@@ -228,13 +253,16 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let Some(spec) = &state.spec else { return };
         let (context, arrivals) = (&self.context, &self.arrivals);
         let is_leaving = |ip: &FloatingIpName| {
-            state
-                .owner(ip)
-                .is_some_and(|owner| owner.node == context.me || arrivals.of(ip) == Arrival::Pending)
+            state.owner(ip).is_some_and(|owner| {
+                owner.node == context.me || arrivals.of(ip) == Arrival::Pending
+            })
         };
-        let has_withdrawn = self.ip_supervisor.withdraw_others(spec, context, is_leaving);
+        let has_withdrawn = self
+            .ip_supervisor
+            .withdraw_others(spec, context, is_leaving);
         if is_new_spec {
-            self.ip_supervisor.reconcile(spec, context, |ip| self.hooks.driver_deps(ip));
+            self.ip_supervisor
+                .reconcile(spec, context, |ip| self.hooks.driver_deps(ip));
         }
         if is_new_spec || has_withdrawn || has_new_closures {
             self.outside.configure::<M>(spec, |ip| {
@@ -248,17 +276,25 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// Makes the rooms of a failed upstream be looked up again, because other nodes may have moved them.
     fn follow_upstreams(&self, before: &State, state: &State) {
         let is_unhealthy = |state: &State, upstream| {
-            state.verdicts.get(upstream).is_some_and(|record| record.health == Verdict::Unhealthy)
+            state
+                .verdicts
+                .get(upstream)
+                .is_some_and(|record| record.health == Verdict::Unhealthy)
         };
         for upstream in changed_keys(&before.verdicts, &state.verdicts) {
             // Any other change may hide a failure between two passes.
-            let has_only_recovered = is_unhealthy(before, upstream) && !is_unhealthy(state, upstream);
+            let has_only_recovered =
+                is_unhealthy(before, upstream) && !is_unhealthy(state, upstream);
             if !has_only_recovered {
                 self.sessions.upstream_lost(upstream);
             }
         }
         self.sessions.put_drains(
-            state.drains.iter().map(|(upstream, drain)| (upstream.clone(), drain.since)).collect(),
+            state
+                .drains
+                .iter()
+                .map(|(upstream, drain)| (upstream.clone(), drain.since))
+                .collect(),
         );
     }
 
@@ -266,21 +302,37 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         for ip in changed_keys(&before.floating_ips, &state.floating_ips) {
             let known = before.owner(ip).map(|owner| owner.token);
             if let Some(owner) = state.owner(ip).filter(|owner| Some(owner.token) != known) {
-                self.outside.owner_changed::<M>(ip, owner.node == self.context.me);
+                self.outside
+                    .owner_changed::<M>(ip, owner.node == self.context.me);
             }
         }
     }
 
     fn observe_arrivals(&mut self, state: &State) -> bool {
-        let NodeContext { provider_statuses, routes, .. } = &*self.context;
+        let NodeContext {
+            provider_statuses,
+            routes,
+            ..
+        } = &*self.context;
         self.arrivals.update(state, |ip| {
-            provider_statuses.of::<M>(ip).routing.into_iter().chain(routes.view(ip)).collect()
+            provider_statuses
+                .of::<M>(ip)
+                .routing
+                .into_iter()
+                .chain(routes.view(ip))
+                .collect()
         })
     }
 
     /// Does this node's part for each address that has arrived at its owner. Returns whether there was one.
     fn complete_arrivals(&mut self, state: &State) -> bool {
-        let Some(spec) = state.spec.as_ref().filter(|_| !self.arrivals.are_completed()) else { return false };
+        let Some(spec) = state
+            .spec
+            .as_ref()
+            .filter(|_| !self.arrivals.are_completed())
+        else {
+            return false;
+        };
         // A starting node has an old state, and has not heard the other nodes yet.
         if !self.context.quorum.is_known::<M>(&spec.timing()) {
             return false;
@@ -288,8 +340,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let has_pinged = M::boot_now() >= self.started_at + 2 * ping_interval(&spec.timing());
         let (reachable, mut has_completed) = (self.context.reachable_nodes(), false);
         for ip in &spec.floating_ips {
-            let Some(owner) =
-                state.owner(&ip.name).filter(|_| self.arrivals.of(&ip.name) == Arrival::Observed)
+            let Some(owner) = state
+                .owner(&ip.name)
+                .filter(|_| self.arrivals.of(&ip.name) == Arrival::Observed)
             else {
                 continue;
             };
@@ -300,12 +353,17 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             }
             match self.traffic.as_ref().filter(|_| ip.provider.is_routed()) {
                 // A provider that filters sources drops the close frames of earlier owners.
-                Some(_) if (owner.node, owner.incarnation) == (self.context.me, self.context.incarnation) => {
+                Some(_)
+                    if (owner.node, owner.incarnation)
+                        == (self.context.me, self.context.incarnation) =>
+                {
                     self.hooks.reset_earlier_clients(ip, owner.token);
                 }
                 Some(traffic) if owner.node != self.context.me => {
                     let closing = traffic.route_left::<M>(&ip.name, GOODBYE);
-                    drop(M::spawn(self.context.supervisor.step("the end of a move", closing)));
+                    drop(M::spawn(
+                        self.context.supervisor.step("the end of a move", closing),
+                    ));
                 }
                 _ => {}
             }

@@ -184,7 +184,10 @@ impl Relay {
     pub fn ice_checks(&self, now: BootTime) -> Vec<IceCheck> {
         let forwarder = self.0.forwarder.lock();
         let all = [&forwarder.own_checks, &forwarder.inherited_checks];
-        all.into_iter().flat_map(|checks| checks.newer_than(now - CALL_TIME)).cloned().collect()
+        all.into_iter()
+            .flat_map(|checks| checks.newer_than(now - CALL_TIME))
+            .cloned()
+            .collect()
     }
 
     /// Whether a keeper has listed this connection.
@@ -194,7 +197,9 @@ impl Relay {
 
     /// Takes a packet from the kernel: a reply from a bound socket, or a client's diverted packet.
     pub fn dispatch(&self, packet: &[u8], now: BootTime) {
-        let Some(header) = TcpHeader::parse(packet) else { return };
+        let Some(header) = TcpHeader::parse(packet) else {
+            return;
+        };
         let is_reply = self.0.keeper.lock().send(&header, packet, now);
         if !is_reply {
             self.0.forwarder.lock().forward(&header, packet, now);
@@ -234,7 +239,11 @@ impl Relay {
             if peers.is_empty() && self.0.forwarder.lock().is_idle() {
                 self.0.busy.notified().await;
             } else {
-                let tick = if self.0.forwarder.lock().awaits_calls() { CALL_TICK } else { TICK };
+                let tick = if self.0.forwarder.lock().awaits_calls() {
+                    CALL_TICK
+                } else {
+                    TICK
+                };
                 let _tick = M::timeout(tick, self.0.busy.notified()).await;
             }
         }
@@ -242,7 +251,12 @@ impl Relay {
 
     /// Forwards for one keeper until its link ends, or it is no candidate of any address. `began` is the time at which
     /// the connection was accepted, and `None` within this process.
-    pub async fn serve<M: NodeRuntime>(self, channel: RelayChannel, keeper: NodeId, began: Option<BootTime>) {
+    pub async fn serve<M: NodeRuntime>(
+        self,
+        channel: RelayChannel,
+        keeper: NodeId,
+        began: Option<BootTime>,
+    ) {
         let (id, outbox) = self.0.forwarder.lock().connect(keeper, began);
         self.0.busy.notify_one();
         let receive = |message: RelayMessage| {
@@ -256,7 +270,9 @@ impl Relay {
                 self.record_delivery(*end, *delivers, keeper);
             }
             let received = self.0.forwarder.lock().receive(id, message, M::boot_now());
-            received.inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed")).is_ok()
+            received
+                .inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed"))
+                .is_ok()
         };
         let until = channel.run::<M>(&outbox, || self.timeout(), receive).await;
         self.0.forwarder.lock().disconnect(id, until);
@@ -280,8 +296,14 @@ impl Relay {
         let addresses: Vec<_> = self.0.keeper.lock().addresses().collect();
         let is_other = |node: &NodeId| *node != self.0.me || self.0.roles.is_retiring();
         let grants = self.0.roles.grants();
-        let nodes = addresses.iter().flat_map(|address| grants.candidates(*address)).filter(is_other);
-        nodes.map(Peer::Node).chain(addresses.first().map(|_| Peer::Local)).collect()
+        let nodes = addresses
+            .iter()
+            .flat_map(|address| grants.candidates(*address))
+            .filter(is_other);
+        nodes
+            .map(Peer::Node)
+            .chain(addresses.first().map(|_| Peer::Local))
+            .collect()
     }
 
     /// Runs one link of the keeper.
@@ -290,10 +312,15 @@ impl Relay {
         let channel = match peer {
             Peer::Local => {
                 let (own, forwarder) = RelayChannel::pair();
-                drop(M::spawn(self.clone().serve::<M>(forwarder, self.0.me, None)));
+                drop(M::spawn(
+                    self.clone().serve::<M>(forwarder, self.0.me, None),
+                ));
                 Some(own)
             }
-            Peer::Node(node) => M::timeout(self.timeout(), dialer.connect(node)).await.ok().flatten(),
+            Peer::Node(node) => M::timeout(self.timeout(), dialer.connect(node))
+                .await
+                .ok()
+                .flatten(),
         };
         let mut is_dialling = true;
         if let Some(channel) = channel {
@@ -303,8 +330,15 @@ impl Relay {
                 if let Peer::Node(node) = peer {
                     self.0.roles.grants().restrict_forwarder(node, &mut message);
                 }
-                let (now, status) = (M::boot_now(), message.status.as_ref().map(|status| status.is_retiring));
-                let packets = self.0.keeper.lock().receive(id, message, now, self.timeout());
+                let (now, status) = (
+                    M::boot_now(),
+                    message.status.as_ref().map(|status| status.is_retiring),
+                );
+                let packets = self
+                    .0
+                    .keeper
+                    .lock()
+                    .receive(id, message, now, self.timeout());
                 for packet in &packets {
                     self.0.kernel.deliver(packet);
                 }

@@ -9,8 +9,8 @@ use twinsite_consensus::{Consensus, LogIndex, MemoryDisk, RaftOptions, TokioRunt
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
-    BootTime, ClusterSpec, Command, Effect, FloatingIpName, Format, Incarnation, NodeId, OperationId,
-    Outcome, Profile, Proposal, Refusal, Step, StepResult, Timing, WallTime,
+    BootTime, ClusterSpec, Command, Effect, FloatingIpName, Format, Incarnation, NodeId,
+    OperationId, Outcome, Profile, Proposal, Refusal, Step, StepResult, Timing, WallTime,
 };
 
 /// Timeout for every wait in these tests.
@@ -44,7 +44,12 @@ impl PeerRpc for NoPeers {
         Vec::new()
     }
 
-    async fn report(&self, _: NodeId, _: NodeReport, _: Duration) -> Result<ReportAck, NoPeersError> {
+    async fn report(
+        &self,
+        _: NodeId,
+        _: NodeReport,
+        _: Duration,
+    ) -> Result<ReportAck, NoPeersError> {
         Err(NoPeersError)
     }
 
@@ -52,7 +57,12 @@ impl PeerRpc for NoPeers {
         Err(NoPeersError)
     }
 
-    async fn renew(&self, _: NodeId, _: Renewal, _: Duration) -> Result<RenewalAnswer, NoPeersError> {
+    async fn renew(
+        &self,
+        _: NodeId,
+        _: Renewal,
+        _: Duration,
+    ) -> Result<RenewalAnswer, NoPeersError> {
         Err(NoPeersError)
     }
 
@@ -60,7 +70,12 @@ impl PeerRpc for NoPeers {
         Err(NoPeersError)
     }
 
-    async fn release(&self, _: NodeId, _: &Release, _: Duration) -> Result<ReleaseAck, NoPeersError> {
+    async fn release(
+        &self,
+        _: NodeId,
+        _: &Release,
+        _: Duration,
+    ) -> Result<ReleaseAck, NoPeersError> {
         Err(NoPeersError)
     }
 }
@@ -74,7 +89,10 @@ pub(crate) struct SingleNode {
 
 impl SingleNode {
     /// Starts the node and waits until it is the leader. No command is committed yet.
-    pub(crate) async fn start(incarnation: Incarnation, change: impl FnOnce(&mut ClusterSpec)) -> Self {
+    pub(crate) async fn start(
+        incarnation: Incarnation,
+        change: impl FnOnce(&mut ClusterSpec),
+    ) -> Self {
         let text = include_str!("../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
         change(&mut spec);
@@ -82,17 +100,31 @@ impl SingleNode {
         let options = RaftOptions::new(spec.cluster.clone(), me, Timing::of(Profile::Lan));
         let transport = GrpcTransport::new(spec.cluster.clone(), DialMap::default(), None);
         let disk = Arc::new(MemoryDisk::new(1));
-        let raft = Consensus::<TokioRuntime>::start(options, disk, transport).await.unwrap();
-        raft.initialize(&[(me, "127.0.0.1:1".to_owned())].into()).await.unwrap();
+        let raft = Consensus::<TokioRuntime>::start(options, disk, transport)
+            .await
+            .unwrap();
+        raft.initialize(&[(me, "127.0.0.1:1".to_owned())].into())
+            .await
+            .unwrap();
         let mut status = raft.status();
         let leading = status.wait_for(|status| status.is_leader);
-        tokio::time::timeout(TIMEOUT, leading).await.unwrap().unwrap();
-        Self { raft, spec, incarnation }
+        tokio::time::timeout(TIMEOUT, leading)
+            .await
+            .unwrap()
+            .unwrap();
+        Self {
+            raft,
+            spec,
+            incarnation,
+        }
     }
 
     /// Commits the specification and this node's incarnation.
     pub(crate) async fn commit_spec(&self) {
-        self.commit(Command::ApplySpec { spec: Arc::new(self.spec.clone()) }).await;
+        self.commit(Command::ApplySpec {
+            spec: Arc::new(self.spec.clone()),
+        })
+        .await;
         self.record_incarnation(self.spec.nodes[0].id).await;
     }
 
@@ -117,17 +149,40 @@ impl SingleNode {
         let ip = self.ip();
         for step in [Step::Observe, Step::Announce, Step::Verify] {
             let ip = ip.clone();
-            drop(self.propose(Command::StartStep { ip: ip.clone(), operation, step }).await);
+            drop(
+                self.propose(Command::StartStep {
+                    ip: ip.clone(),
+                    operation,
+                    step,
+                })
+                .await,
+            );
             let (result, detail) = (StepResult::Done, String::new());
-            drop(self.propose(Command::FinishStep { ip, operation, step, result, detail }).await);
+            drop(
+                self.propose(Command::FinishStep {
+                    ip,
+                    operation,
+                    step,
+                    result,
+                    detail,
+                })
+                .await,
+            );
         }
-        let close = Command::CloseOperation { ip: ip.clone(), operation, outcome: Outcome::Verified };
+        let close = Command::CloseOperation {
+            ip: ip.clone(),
+            operation,
+            outcome: Outcome::Verified,
+        };
         drop(self.propose(close).await);
     }
 
     pub(crate) async fn propose(&self, command: Command) -> Result<Effect, Refusal> {
         let by = "test".to_owned();
-        let proposal = Proposal { by, ..Proposal::by_controller(WallTime::default(), command) };
+        let proposal = Proposal {
+            by,
+            ..Proposal::by_controller(WallTime::default(), command)
+        };
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.raft.propose(&proposal).await {

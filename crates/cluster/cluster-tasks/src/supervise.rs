@@ -43,7 +43,11 @@ pub struct Supervisor {
 impl Supervisor {
     /// Creates a supervisor that is active until `stop`.
     pub fn new<M: NodeRuntime>(stop: CancellationToken) -> Self {
-        Self { stop, ended: watch::Sender::new(None), table: TaskTable::new(M::boot_now) }
+        Self {
+            stop,
+            ended: watch::Sender::new(None),
+            table: TaskTable::new(M::boot_now),
+        }
     }
 
     /// Wraps a vital task that must run as long as the node.
@@ -88,8 +92,16 @@ impl Supervisor {
         .boxed()
     }
 
-    fn listed<'a>(&self, name: String, kind: TaskKind, task: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
-        let (this, entry) = (self.clone(), self.table.add(name, kind != TaskKind::Optional));
+    fn listed<'a>(
+        &self,
+        name: String,
+        kind: TaskKind,
+        task: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, ()> {
+        let (this, entry) = (
+            self.clone(),
+            self.table.add(name, kind != TaskKind::Optional),
+        );
         async move {
             let how = match AssertUnwindSafe(entry.run(task)).catch_unwind().await {
                 _ if kind != TaskKind::Transient && this.stop.is_cancelled() => return,
@@ -119,7 +131,11 @@ impl Supervisor {
     /// Resolves when a task has ended unexpectedly.
     pub async fn failed(&self) -> TaskFailure {
         let mut ended = self.ended.subscribe();
-        let first = ended.wait_for(Option::is_some).await.ok().and_then(|first| first.clone());
+        let first = ended
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|first| first.clone());
         match first {
             Some(first) => first,
             None => std::future::pending().await, // Unreachable, because `self` holds a sender.
@@ -130,15 +146,20 @@ impl Supervisor {
         tracing::error!(task = what, how, "essential task ended");
         self.ended.send_if_modified(|first| {
             let is_first = first.is_none();
-            first.get_or_insert(TaskFailure { what: what.to_owned(), how });
+            first.get_or_insert(TaskFailure {
+                what: what.to_owned(),
+                how,
+            });
             is_first
         });
     }
 }
 
 fn panicked(panic: &(dyn Any + Send)) -> String {
-    let message =
-        panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(|s| &**s));
+    let message = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(|s| &**s));
     format!("panicked ({})", message.unwrap_or("no message"))
 }
 
@@ -149,18 +170,25 @@ mod tests {
     use twinsite_consensus::TokioRuntime;
 
     async fn next_failure(supervisor: &Supervisor) -> Option<String> {
-        let failed = tokio::time::timeout(Duration::from_secs(5), supervisor.failed()).await.ok()?;
+        let failed = tokio::time::timeout(Duration::from_secs(5), supervisor.failed())
+            .await
+            .ok()?;
         Some(failed.to_string())
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_first_exit_or_panic_is_reported() {
         for (task, expected) in [
-            (async { panic!("the sky fell") }.boxed(), "the controller panicked (the sky fell)"),
+            (
+                async { panic!("the sky fell") }.boxed(),
+                "the controller panicked (the sky fell)",
+            ),
             (async {}.boxed(), "the controller ended"),
         ] {
             let supervisor = Supervisor::new::<TokioRuntime>(CancellationToken::new());
-            tokio::spawn(supervisor.permanent("the controller", task)).await.unwrap();
+            tokio::spawn(supervisor.permanent("the controller", task))
+                .await
+                .unwrap();
             supervisor.permanent("another", async {}).await;
             let failure = next_failure(&supervisor).await.unwrap();
             assert!(failure.starts_with(expected), "{failure}");
@@ -175,28 +203,49 @@ mod tests {
         stop.cancel();
         supervisor.permanent("the controller", async {}).await;
         assert_eq!(*supervisor.ended.borrow(), None);
-        supervisor.transient("a drain", async { panic!("{}", "never") }).await;
-        assert!(next_failure(&supervisor).await.unwrap().starts_with("a drain panicked (never)"));
+        supervisor
+            .transient("a drain", async { panic!("{}", "never") })
+            .await;
+        assert!(
+            next_failure(&supervisor)
+                .await
+                .unwrap()
+                .starts_with("a drain panicked (never)")
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_table_shows_a_hung_task_and_keeps_a_failed_one() {
-        let (supervisor, second) =
-            (Supervisor::new::<TokioRuntime>(CancellationToken::new()), Duration::from_secs(1));
+        let (supervisor, second) = (
+            Supervisor::new::<TokioRuntime>(CancellationToken::new()),
+            Duration::from_secs(1),
+        );
         tokio::spawn(supervisor.permanent("hung", async move {
             tokio::time::sleep(second).await;
             record_success();
             std::future::pending::<()>().await;
         }));
-        supervisor.transient("finished", async { record_success() }).await;
-        supervisor.optional("failed", async { panic!("the sky fell") }).await;
+        supervisor
+            .transient("finished", async { record_success() })
+            .await;
+        supervisor
+            .optional("failed", async { panic!("the sky fell") })
+            .await;
         assert_eq!(next_failure(&supervisor).await, None, "the node continues");
         let rows: Vec<_> = supervisor
             .tasks()
             .into_iter()
             .map(|it| (it.name, it.is_vital, it.since_success, it.failure))
             .collect();
-        let failed = ("failed".to_owned(), false, None, Some("panicked (the sky fell)".to_owned()));
-        assert_eq!(rows, [failed, ("hung".to_owned(), true, Some(4 * second), None)]);
+        let failed = (
+            "failed".to_owned(),
+            false,
+            None,
+            Some("panicked (the sky fell)".to_owned()),
+        );
+        assert_eq!(
+            rows,
+            [failed, ("hung".to_owned(), true, Some(4 * second), None)]
+        );
     }
 }

@@ -7,5 +7,8 @@ use twinsite_model::{Profile, Timing};
 /// Returns the timing of the specification, or the default timing if there is none yet.
 pub fn timing<M: NodeRuntime>(raft: &Consensus<M>) -> Timing {
     let state = raft.state();
-    state.spec.as_ref().map_or_else(|| Timing::of(Profile::default()), |spec| spec.timing())
+    state
+        .spec
+        .as_ref()
+        .map_or_else(|| Timing::of(Profile::default()), |spec| spec.timing())
 }

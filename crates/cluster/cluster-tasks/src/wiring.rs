@@ -41,7 +41,15 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
         &self,
         inputs: TaskInputs<M, P, impl InstanceClient, impl HostNetwork, impl ProbeSource>,
     ) -> [Task; 6] {
-        let Self { me, raft, controller_task, peers, supervisor, stop, .. } = self;
+        let Self {
+            me,
+            raft,
+            controller_task,
+            peers,
+            supervisor,
+            stop,
+            ..
+        } = self;
         let announcing = AnnouncementTask {
             me: *me,
             raft: raft.clone(),
@@ -65,7 +73,13 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             observations: inputs.observations,
         };
         let heard = Arc::clone(&self.peers_heard);
-        let pings = ping_peers(raft.clone(), peers.clone(), heard, self.margins.clone(), stop.clone());
+        let pings = ping_peers(
+            raft.clone(),
+            peers.clone(),
+            heard,
+            self.margins.clone(),
+            stop.clone(),
+        );
         let elections = follow_election_timing(raft.clone(), self.margins.clone());
         let elections = stop.clone().run_until_cancelled_owned(elections).map(drop);
         let membership = MembershipReconciler {
@@ -76,7 +90,10 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             bootstrap_input: inputs.bootstrap_input,
         };
         [
-            supervisor.permanent("the delivery of announced addresses", announcing.run(stop.clone())),
+            supervisor.permanent(
+                "the delivery of announced addresses",
+                announcing.run(stop.clone()),
+            ),
             supervisor.permanent("the reporter", reporter.run(stop.clone())),
             supervisor.permanent("the pings of the other nodes", pings),
             supervisor.permanent("the change of the election timings", elections),
@@ -99,7 +116,8 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             provider_statuses: self.provider_statuses.clone(),
             changed: Arc::clone(&self.report_soon),
         };
-        self.supervisor.permanent(name, runner.run(self.stop.clone()))
+        self.supervisor
+            .permanent(name, runner.run(self.stop.clone()))
     }
 
     /// Returns the task that probes the managed Redis, and sets the role of this host's server.
@@ -112,20 +130,36 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             beside: status,
             changed: Arc::clone(&self.report_soon),
         };
-        self.supervisor.permanent("the role of the local Redis", reconciler.run(self.stop.clone()))
+        self.supervisor.permanent(
+            "the role of the local Redis",
+            reconciler.run(self.stop.clone()),
+        )
     }
 
     /// Returns the permits for this host's Redis endpoint, and the task that renews them.
     pub fn permit_task(&self) -> (PermitIssuer, Task) {
         let permits = PermitIssuer::new(Arc::clone(&self.report_soon));
         let (raft, peers) = (self.raft.clone(), self.peers.clone());
-        let renewals = permits.clone().run((self.me, self.incarnation), raft, peers, self.stop.clone());
-        (permits, self.supervisor.permanent("the permits for the primary Redis", renewals))
+        let renewals =
+            permits
+                .clone()
+                .run((self.me, self.incarnation), raft, peers, self.stop.clone());
+        (
+            permits,
+            self.supervisor
+                .permanent("the permits for the primary Redis", renewals),
+        )
     }
 
     /// Returns the handler of the other nodes' requests.
     pub fn request_handler(&self) -> PeerRequestHandler<M, P> {
-        let Self { me, peers, controller_task, raft, .. } = self;
+        let Self {
+            me,
+            peers,
+            controller_task,
+            raft,
+            ..
+        } = self;
         PeerRequestHandler {
             me: *me,
             peers: peers.clone(),

@@ -108,8 +108,12 @@ impl StateBroadcast {
     }
 
     pub(crate) fn publish(&self, change: StateChange) {
-        let excludes =
-            |event: &Event| matches!(event, Event::CertificateWithdrawn { .. } | Event::NodeRetired(_));
+        let excludes = |event: &Event| {
+            matches!(
+                event,
+                Event::CertificateWithdrawn { .. } | Event::NodeRetired(_)
+            )
+        };
         if change.skipped || change.events.iter().any(excludes) {
             self.exclude(&change.state);
         }
@@ -140,7 +144,9 @@ impl StateBroadcast {
         for node in former {
             exclusions.removed.entry(NodeId(node)).or_default();
         }
-        exclusions.removed.retain(|node, _| !present.contains(&node.0));
+        exclusions
+            .removed
+            .retain(|node, _| !present.contains(&node.0));
         self.membership.exclude(&exclusions);
     }
 
@@ -181,6 +187,9 @@ impl StateBroadcast {
     pub(crate) async fn until_stopped(&self) -> RaftStopReason {
         let mut stopped = self.stopped.subscribe();
         let reason = stopped.wait_for(Option::is_some).await;
-        reason.ok().and_then(|reason| reason.clone()).unwrap_or(RaftStopReason::Shutdown)
+        reason
+            .ok()
+            .and_then(|reason| reason.clone())
+            .unwrap_or(RaftStopReason::Shutdown)
     }
 }

@@ -65,7 +65,9 @@ pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Clone for Consensus<RT> {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared) }
+        Self {
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
@@ -90,13 +92,27 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     ) -> Result<Self, RaftStartError> {
         let config = options.config()?;
         let mut contents = disk.load()?;
-        let published =
-            Arc::new(StateBroadcast::new(options.subscription_capacity, options.membership.clone()));
+        let published = Arc::new(StateBroadcast::new(
+            options.subscription_capacity,
+            options.membership.clone(),
+        ));
         let node = options.node;
-        if let Some(theirs) = contents.superseded_by.filter(|theirs| *theirs > contents.generation) {
-            return Err(RaftStopReason::Superseded { ours: contents.generation, theirs }.into());
+        if let Some(theirs) = contents
+            .superseded_by
+            .filter(|theirs| *theirs > contents.generation)
+        {
+            return Err(RaftStopReason::Superseded {
+                ours: contents.generation,
+                theirs,
+            }
+            .into());
         }
-        let local = LocalIdentity::new(&options, Arc::clone(&disk), Arc::clone(&published), &contents)?;
+        let local = LocalIdentity::new(
+            &options,
+            Arc::clone(&disk),
+            Arc::clone(&published),
+            &contents,
+        )?;
         let local = Arc::new(local);
         let members = members_on_disk(&contents).map_err(|error| DiskError::Damaged {
             path: "of this node".to_owned(),
@@ -109,13 +125,22 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         // A node without members asks the nodes with which it would found the cluster.
         let plan = options.founding.iter().filter(|_| members.is_empty());
         let planned = plan.flat_map(|plan| plan.voters.iter().chain(&plan.others));
-        let planned: Vec<_> = planned.map(|(node, address)| (node.0, Address(address.clone()))).collect();
+        let planned: Vec<_> = planned
+            .map(|(node, address)| (node.0, Address(address.clone())))
+            .collect();
         let founds = !planned.is_empty();
-        let others = members.iter().chain(&planned).filter(|(member, _)| *member != node.0);
+        let others = members
+            .iter()
+            .chain(&planned)
+            .filter(|(member, _)| *member != node.0);
         let peers = others
             .map(|(member, address)| network.peer(*member, address, RaftTrafficClass::Urgent))
             .collect();
-        let parts = RaftParts { network, log: log.clone(), machine };
+        let parts = RaftParts {
+            network,
+            log: log.clone(),
+            machine,
+        };
         let instance = parts.build(options.clone(), config).await;
         let instance =
             instance.map_err(|why| published.stopped().unwrap_or(RaftStopReason::Internal(why)))?;
@@ -162,7 +187,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>, founds: bool) {
         // Twice the lease. A peer that has not responded by then counts as down and is checked on later contact.
         let timeout = 2 * self.options().timing.election_max;
-        let greetings = join_all(peers.iter().filter(|_| !founds).map(|peer| peer.handshake(timeout)));
+        let greetings = join_all(
+            peers
+                .iter()
+                .filter(|_| !founds)
+                .map(|peer| peer.handshake(timeout)),
+        );
         join(RT::sleep(self.options().start_delay), greetings).await;
         let mut ready = self.shared.ready.subscribe();
         let stopped = self.shared.published.until_stopped();
@@ -179,7 +209,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Publishes the status of the instance, and replaces the instance when the timing changes.
     async fn follow_status<T: Transport>(self, parts: RaftParts<RT, T>) {
-        let (mut metrics, mut wanted) = (self.raft().metrics(), self.shared.wanted_timing.subscribe());
+        let (mut metrics, mut wanted) =
+            (self.raft().metrics(), self.shared.wanted_timing.subscribe());
         loop {
             let orders = RT::select2(self.shared.published.until_stopped(), wanted.changed());
             match RT::select2(orders, metrics.changed()).await {
@@ -201,19 +232,26 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 Select2::Second(Ok(())) => {
                     let running = metrics.borrow_watched().running_state.clone();
                     if let Err(fatal) = running {
-                        self.shared.published.stop(RaftStopReason::Internal(fatal.to_string()));
+                        self.shared
+                            .published
+                            .stop(RaftStopReason::Internal(fatal.to_string()));
                     }
                     self.refresh_status();
                 }
                 Select2::Second(Err(_)) => {
-                    self.shared.published.stop(RaftStopReason::Internal("the Raft task ended".to_owned()));
+                    self.shared
+                        .published
+                        .stop(RaftStopReason::Internal("the Raft task ended".to_owned()));
                 }
             }
         }
     }
 
     async fn end_raft(&self) {
-        if RT::timeout(self.options().propose_timeout, self.raft().shutdown()).await.is_err() {
+        if RT::timeout(self.options().propose_timeout, self.raft().shutdown())
+            .await
+            .is_err()
+        {
             tracing::warn!("consensus shutdown did not end in time");
         }
     }
@@ -237,7 +275,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Like `propose`, but only if this node is the leader in exactly this term. A decision based on one
     /// term's evidence must not enter the log in another. The node may have lost and regained the leadership
     /// unnoticed.
-    pub async fn propose_in_term(&self, term: u64, proposal: &Proposal) -> Result<ApplyResult, ProposeError> {
+    pub async fn propose_in_term(
+        &self,
+        term: u64,
+        proposal: &Proposal,
+    ) -> Result<ApplyResult, ProposeError> {
         self.propose_under(Some(term), proposal).await
     }
 
@@ -248,12 +290,19 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     ) -> Result<ApplyResult, ProposeError> {
         let bytes = encoding::encode_proposal(proposal);
         if bytes.len() > PROPOSAL_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes: bytes.len(), max: PROPOSAL_BYTES_MAX });
+            return Err(ProposeError::TooLarge {
+                bytes: bytes.len(),
+                max: PROPOSAL_BYTES_MAX,
+            });
         }
         if !*self.shared.started.borrow() {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        let _turn = self.shared.proposals.try_acquire().map_err(|_| ProposeError::Busy)?;
+        let _turn = self
+            .shared
+            .proposals
+            .try_acquire()
+            .map_err(|_| ProposeError::Busy)?;
         let write = self.write(term, Command(bytes.into()));
         match RT::timeout(self.options().propose_timeout, write).await {
             Ok(Ok(written)) => {
@@ -263,7 +312,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
                 Err(match forward.reason {
                     ForwardReason::LeaseExpired => ProposeError::LeaseNotYetHeld,
-                    _ => ProposeError::NotLeader { leader: self.other_leader(&forward) },
+                    _ => ProposeError::NotLeader {
+                        leader: self.other_leader(&forward),
+                    },
                 })
             }
             // The entry was in the log when the leadership changed, so the next leader may still commit it.
@@ -275,13 +326,25 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    async fn write(&self, term: Option<u64>, command: Command) -> Result<WriteResponse<RT>, WriteError<RT>> {
+    async fn write(
+        &self,
+        term: Option<u64>,
+        command: Command,
+    ) -> Result<WriteResponse<RT>, WriteError<RT>> {
         let raft = self.raft();
-        let Some(term) = term else { return raft.client_write(command).await };
+        let Some(term) = term else {
+            return raft.client_write(command).await;
+        };
         let (responder, answer) = ProgressResponder::complete_only();
-        let write = raft.write(command).with_leader(CommittedLeaderId::new(term)).responder(responder);
+        let write = raft
+            .write(command)
+            .with_leader(CommittedLeaderId::new(term))
+            .responder(responder);
         write.await.map_err(RaftError::Fatal)?;
-        answer.await.map_err(|_| RaftError::Fatal(Fatal::Stopped))?.map_err(RaftError::APIError)
+        answer
+            .await
+            .map_err(|_| RaftError::Fatal(Fatal::Stopped))?
+            .map_err(RaftError::APIError)
     }
 
     /// Returns a read index. A node that has applied it sees every write acknowledged before this call.
@@ -300,12 +363,16 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         match RT::timeout(2 * timeout, self.raft().get_read_linearizer(option)).await {
             Ok(Ok(linearizer)) => Ok(LogIndex(linearizer.read_log_id().log_id().index)),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
-                Err(ReadError::NotLeader { leader: self.other_leader(&forward) })
+                Err(ReadError::NotLeader {
+                    leader: self.other_leader(&forward),
+                })
             }
             Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
                 Err(ReadError::NoQuorum)
             }
-            Ok(Err(RaftError::Fatal(fatal))) if self.is_replacement(&fatal) => Err(ReadError::NoQuorum),
+            Ok(Err(RaftError::Fatal(fatal))) if self.is_replacement(&fatal) => {
+                Err(ReadError::NoQuorum)
+            }
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.stop_reason(&fatal).into()),
         }
     }
@@ -352,7 +419,10 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Use it for display, because the clock may have been suspended meanwhile.
     pub fn quorum_ack_age(&self) -> Option<Duration> {
         let metrics = self.raft().metrics();
-        let acked = metrics.borrow_watched().last_quorum_acked.map(|acked| *acked)?;
+        let acked = metrics
+            .borrow_watched()
+            .last_quorum_acked
+            .map(|acked| *acked)?;
         Some(Instant::elapsed(&acked))
     }
 
@@ -394,7 +464,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Starts building a snapshot. The status shows it when it is complete.
     pub async fn trigger_snapshot(&self) -> Result<(), RaftStopReason> {
-        self.raft().trigger().snapshot().await.map_err(|fatal| self.stop_reason(&fatal))
+        self.raft()
+            .trigger()
+            .snapshot()
+            .await
+            .map_err(|fatal| self.stop_reason(&fatal))
     }
 
     /// Stops participating and releases the disk. Bounded by `options.propose_timeout`.
@@ -406,7 +480,10 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     fn other_leader(&self, forward: &ForwardToLeader<Types<RT>>) -> Option<NodeId> {
-        forward.leader_id.map(NodeId).filter(|leader| *leader != self.node())
+        forward
+            .leader_id
+            .map(NodeId)
+            .filter(|leader| *leader != self.node())
     }
 
     /// Whether a call has failed only because another instance takes over.
@@ -415,10 +492,13 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     pub(crate) fn stop_reason(&self, fatal: &Fatal<Types<RT>>) -> RaftStopReason {
-        self.shared.published.stopped().unwrap_or_else(|| match fatal {
-            Fatal::Stopped => RaftStopReason::Shutdown,
-            other => RaftStopReason::Internal(other.to_string()),
-        })
+        self.shared
+            .published
+            .stopped()
+            .unwrap_or_else(|| match fatal {
+                Fatal::Stopped => RaftStopReason::Shutdown,
+                other => RaftStopReason::Internal(other.to_string()),
+            })
     }
 }
 

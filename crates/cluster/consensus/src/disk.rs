@@ -63,7 +63,9 @@ pub enum DiskError {
         expected: String,
     },
     /// The directory belongs to another node.
-    #[error("data directory {path} belongs to node {found}, not to node {expected}: name another directory")]
+    #[error(
+        "data directory {path} belongs to node {found}, not to node {expected}: name another directory"
+    )]
     OtherNode {
         /// The directory.
         path: String,
@@ -89,7 +91,9 @@ pub enum DiskError {
         /// The directory.
         path: String,
     },
-    #[error("the disk of {path} is full: make room, then start again; no acknowledged write is lost")]
+    #[error(
+        "the disk of {path} is full: make room, then start again; no acknowledged write is lost"
+    )]
     Full {
         /// The directory.
         path: String,

@@ -220,7 +220,10 @@ impl MembershipError {
     pub fn retryable(&self) -> bool {
         matches!(
             self,
-            Self::NotLeader { .. } | Self::InProgress | Self::NotCaughtUp { .. } | Self::OutcomeUnknown
+            Self::NotLeader { .. }
+                | Self::InProgress
+                | Self::NotCaughtUp { .. }
+                | Self::OutcomeUnknown
         )
     }
 }
@@ -271,5 +274,7 @@ impl TransferError {
 }
 
 fn hint(leader: Option<NodeId>) -> String {
-    leader.map(|leader| format!("; node {leader} is")).unwrap_or_default()
+    leader
+        .map(|leader| format!("; node {leader} is"))
+        .unwrap_or_default()
 }

@@ -43,7 +43,10 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 | MembershipError::OutcomeUnknown
                 | MembershipError::Stopped(_),
             ) => {}
-            Err(error) => self.shared.published.stop(RaftStopReason::Internal(format!("bootstrap: {error}"))),
+            Err(error) => self
+                .shared
+                .published
+                .stop(RaftStopReason::Internal(format!("bootstrap: {error}"))),
         }
     }
 
@@ -57,8 +60,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let timing = self.options().timing;
         let (mut had_majority, mut is_logged) = (false, false);
         while self.history() == LogHistory::Empty {
-            let ask =
-                async |peer: &Peer<RT, T>| (peer.node(), peer.ask_history(2 * timing.election_max).await);
+            let ask = async |peer: &Peer<RT, T>| {
+                (peer.node(), peer.ask_history(2 * timing.election_max).await)
+            };
             let (mut empty, mut defers) = (1, false);
             for (node, answer) in join_all(peers.iter().map(ask)).await {
                 match answer {
@@ -77,7 +81,10 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 return self.shared.published.stopped().is_none();
             }
             if !has_majority && !std::mem::replace(&mut is_logged, true) {
-                tracing::info!(voters = plan.voters.len(), "bootstrap waits for a majority of the voters");
+                tracing::info!(
+                    voters = plan.voters.len(),
+                    "bootstrap waits for a majority of the voters"
+                );
             }
             had_majority = has_majority;
             RT::sleep(timing.election_min).await;
@@ -93,11 +100,21 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let mut excluding = self.shared.local.excluding.subscribe();
         while let Select2::Second(Ok(())) = RT::select2(self.stopped(), excluding.changed()).await {
             let voters: Vec<_> = self.status().borrow().voters().collect();
-            let peers: Vec<_> =
-                excluding.borrow_and_update().iter().copied().filter(|peer| voters.contains(peer)).collect();
-            let needed = if rules.has(DisabledRule::StrayNodeStopsOthers) { 1 } else { voters.len() / 2 + 1 };
+            let peers: Vec<_> = excluding
+                .borrow_and_update()
+                .iter()
+                .copied()
+                .filter(|peer| voters.contains(peer))
+                .collect();
+            let needed = if rules.has(DisabledRule::StrayNodeStopsOthers) {
+                1
+            } else {
+                voters.len() / 2 + 1
+            };
             if peers.len() >= needed && !rules.has(DisabledRule::MinorityHistoryContinues) {
-                self.shared.published.stop(RaftStopReason::OtherHistory { peers });
+                self.shared
+                    .published
+                    .stop(RaftStopReason::OtherHistory { peers });
             }
         }
     }

@@ -35,9 +35,10 @@ impl LogHistory {
         Some(match history?.kind? {
             Kind::Empty(_) => Self::Empty,
             Kind::Unnamed(_) => Self::Unnamed,
-            Kind::Founded(pb::Founding { node, disk }) => {
-                Self::Founded(FoundingId { node: NodeId(node), disk })
-            }
+            Kind::Founded(pb::Founding { node, disk }) => Self::Founded(FoundingId {
+                node: NodeId(node),
+                disk,
+            }),
         })
     }
 
@@ -46,7 +47,9 @@ impl LogHistory {
         let kind = match self {
             Self::Empty => Kind::Empty(pb::EmptyHistory { founds }),
             Self::Unnamed => Kind::Unnamed(pb::Blank {}),
-            Self::Founded(FoundingId { node, disk }) => Kind::Founded(pb::Founding { node: node.0, disk }),
+            Self::Founded(FoundingId { node, disk }) => {
+                Kind::Founded(pb::Founding { node: node.0, disk })
+            }
         };
         pb::History { kind: Some(kind) }
     }
@@ -63,25 +66,43 @@ pub(crate) struct HistoryRecord {
 
 impl HistoryRecord {
     pub(crate) fn read(contents: &DiskContents) -> Result<Self, DiskError> {
-        let stored: pb::KnownDisks =
-            wire::decode(contents.peers.as_deref().unwrap_or_default()).map_err(|error| {
-                DiskError::Damaged { path: "of this node".to_owned(), what: format!("the peers: {error}") }
+        let stored: pb::KnownDisks = wire::decode(contents.peers.as_deref().unwrap_or_default())
+            .map_err(|error| DiskError::Damaged {
+                path: "of this node".to_owned(),
+                what: format!("the peers: {error}"),
             })?;
-        let is_empty = contents.log.is_empty() && contents.vote.is_none() && contents.snapshot.is_none();
-        let unrecorded = if is_empty { LogHistory::Empty } else { LogHistory::Unnamed };
+        let is_empty =
+            contents.log.is_empty() && contents.vote.is_none() && contents.snapshot.is_none();
+        let unrecorded = if is_empty {
+            LogHistory::Empty
+        } else {
+            LogHistory::Unnamed
+        };
         Ok(Self {
             history: LogHistory::from_wire(stored.history.as_ref()).unwrap_or(unrecorded),
-            disks: stored.disks.iter().map(|known| (NodeId(known.node), known.disk)).collect(),
-            lost: stored.lost.map(|lost| (NodeId(lost.peer), Generation(lost.generation))),
+            disks: stored
+                .disks
+                .iter()
+                .map(|known| (NodeId(known.node), known.disk))
+                .collect(),
+            lost: stored
+                .lost
+                .map(|lost| (NodeId(lost.peer), Generation(lost.generation))),
         })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let known = |(node, disk): (&NodeId, &u64)| pb::KnownDisk { node: node.0, disk: *disk };
+        let known = |(node, disk): (&NodeId, &u64)| pb::KnownDisk {
+            node: node.0,
+            disk: *disk,
+        };
         wire::encode(&pb::KnownDisks {
             disks: self.disks.iter().map(known).collect(),
             history: (self.history != LogHistory::Empty).then(|| self.history.to_wire(false)),
-            lost: self.lost.map(|(peer, generation)| pb::LostDisk { peer: peer.0, generation: generation.0 }),
+            lost: self.lost.map(|(peer, generation)| pb::LostDisk {
+                peer: peer.0,
+                generation: generation.0,
+            }),
         })
     }
 }
@@ -90,5 +111,8 @@ impl HistoryRecord {
 /// The simulation uses it to create the data of an earlier release.
 pub fn without_history(peers: &[u8]) -> Vec<u8> {
     let stored: pb::KnownDisks = wire::decode(peers).unwrap_or_default();
-    wire::encode(&pb::KnownDisks { disks: stored.disks, ..pb::KnownDisks::default() })
+    wire::encode(&pb::KnownDisks {
+        disks: stored.disks,
+        ..pb::KnownDisks::default()
+    })
 }

@@ -54,7 +54,9 @@ pub enum MessageRejection {
     #[error("node {0} has another disk than before: it must join again under a new node id")]
     OtherDisk(NodeId),
     /// Sender and receiver belong to different foundings, or the sender knows the receiver by a former disk.
-    #[error("node {0} has another history than this node: one of them must join again under a new node id")]
+    #[error(
+        "node {0} has another history than this node: one of them must join again under a new node id"
+    )]
     OtherHistory(NodeId),
     /// The certificate does not belong to the sender.
     #[error("the certificate does not belong to node {claimed} of this cluster")]
@@ -102,7 +104,10 @@ impl LocalIdentity {
         contents: &DiskContents,
     ) -> Result<Self, RaftStartError> {
         let record = HistoryRecord::read(contents)?;
-        if let Some((peer, _)) = record.lost.filter(|(_, generation)| *generation == contents.generation) {
+        if let Some((peer, _)) = record
+            .lost
+            .filter(|(_, generation)| *generation == contents.generation)
+        {
             return Err(RaftStopReason::LostDisk { peer }.into());
         }
         Ok(Self {
@@ -126,7 +131,11 @@ impl LocalIdentity {
     /// The disk writes in order, so the record is durable before any later vote or entry. The next awaited write
     /// reports a failure.
     fn store(&self, record: &HistoryRecord) {
-        self.disk.submit(vec![DiskWrite::Peers(record.encode())], WritePriority::Now, Box::new(drop));
+        self.disk.submit(
+            vec![DiskWrite::Peers(record.encode())],
+            WritePriority::Now,
+            Box::new(drop),
+        );
     }
 
     pub(crate) fn conflicts(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerConflict>> {
@@ -143,7 +152,10 @@ impl LocalIdentity {
 
     /// Returns the history that begins if this node founds the cluster.
     pub(crate) const fn own_founding(&self) -> LogHistory {
-        LogHistory::Founded(FoundingId { node: self.node, disk: self.number })
+        LogHistory::Founded(FoundingId {
+            node: self.node,
+            disk: self.number,
+        })
     }
 
     /// Gives an empty node this history. Returns the node's history.
@@ -175,13 +187,17 @@ impl LocalIdentity {
     pub(crate) fn admit(&self, header: Option<&pb::Header>) -> Result<NodeId, MessageRejection> {
         let header = header.ok_or(MessageRejection::Malformed)?;
         if header.protocol != PROTOCOL {
-            return Err(MessageRejection::OtherProtocol { theirs: header.protocol });
+            return Err(MessageRejection::OtherProtocol {
+                theirs: header.protocol,
+            });
         }
         if header.cluster != self.cluster.as_str() {
             return Err(MessageRejection::OtherCluster);
         }
         if header.to != self.node.0 {
-            return Err(MessageRejection::OtherNode { meant: NodeId(header.to) });
+            return Err(MessageRejection::OtherNode {
+                meant: NodeId(header.to),
+            });
         }
         self.admit_generation(Generation(header.generation))?;
         let from = NodeId(header.from);
@@ -202,10 +218,14 @@ impl LocalIdentity {
 
     /// Like `admit`, for a response. Only a response counts against this node, because it comes from the member's
     /// address. A request may come from any forgotten host.
-    pub(crate) fn admit_response(&self, header: Option<&pb::Header>) -> Result<NodeId, MessageRejection> {
+    pub(crate) fn admit_response(
+        &self,
+        header: Option<&pb::Header>,
+    ) -> Result<NodeId, MessageRejection> {
         let admitted = self.admit(header);
         let history = header.and_then(|header| LogHistory::from_wire(header.history.as_ref()));
-        if let Err(MessageRejection::OtherHistory(peer) | MessageRejection::OtherDisk(peer)) = admitted
+        if let Err(MessageRejection::OtherHistory(peer) | MessageRejection::OtherDisk(peer)) =
+            admitted
             && history.is_some_and(|history| history != LogHistory::Empty)
         {
             self.excluding.send_modify(|peers| {
@@ -228,7 +248,11 @@ impl LocalIdentity {
         }
         if theirs > ours && self.is_new() {
             self.generation.store(theirs.0, Ordering::SeqCst);
-            self.disk.submit(vec![DiskWrite::Generation(theirs)], WritePriority::Now, Box::new(drop));
+            self.disk.submit(
+                vec![DiskWrite::Generation(theirs)],
+                WritePriority::Now,
+                Box::new(drop),
+            );
             return Ok(());
         }
         self.observe_generation(theirs);
@@ -243,8 +267,13 @@ impl LocalIdentity {
         if theirs > ours && !self.is_new() && self.published.stopped().is_none() {
             // Persist this, so that it survives a restart that reaches no peer. If the write fails, the next
             // contact detects it again.
-            self.disk.submit(vec![DiskWrite::SupersededBy(theirs)], WritePriority::Now, Box::new(drop));
-            self.published.stop(RaftStopReason::Superseded { ours, theirs });
+            self.disk.submit(
+                vec![DiskWrite::SupersededBy(theirs)],
+                WritePriority::Now,
+                Box::new(drop),
+            );
+            self.published
+                .stop(RaftStopReason::Superseded { ours, theirs });
         }
     }
 
@@ -253,9 +282,13 @@ impl LocalIdentity {
     fn admit_history(&self, from: NodeId, header: &pb::Header) -> Result<(), PeerConflict> {
         let theirs = LogHistory::from_wire(header.history.as_ref());
         let mut record = self.record();
-        let history = self.common_history(&record, theirs).ok_or(PeerConflict::OtherHistory)?;
+        let history = self
+            .common_history(&record, theirs)
+            .ok_or(PeerConflict::OtherHistory)?;
         let known = record.disks.get(&from).copied();
-        let is_replaced = header.recipient_disk.is_some_and(|disk| disk != self.number);
+        let is_replaced = header
+            .recipient_disk
+            .is_some_and(|disk| disk != self.number);
         // Two unnamed histories may differ, so one peer stops only a node that has applied no entry yet.
         let is_proven = self.published.applied_index().is_none()
             || (record.history != LogHistory::Unnamed && theirs == Some(record.history));
@@ -273,7 +306,9 @@ impl LocalIdentity {
         // An empty peer has no vote or entry to lose, so it may still get another disk.
         let is_first_contact = known.is_none() && theirs != Some(LogHistory::Empty);
         if is_first_contact || history != record.history {
-            record.disks.extend(is_first_contact.then_some((from, header.disk)));
+            record
+                .disks
+                .extend(is_first_contact.then_some((from, header.disk)));
             record.history = history;
             self.store(&record);
         }
@@ -281,7 +316,11 @@ impl LocalIdentity {
     }
 
     /// Returns this node's history after a contact, or `None` if the peer has another one.
-    fn common_history(&self, record: &HistoryRecord, theirs: Option<LogHistory>) -> Option<LogHistory> {
+    fn common_history(
+        &self,
+        record: &HistoryRecord,
+        theirs: Option<LogHistory>,
+    ) -> Option<LogHistory> {
         match (record.history, theirs) {
             (ours, None | Some(LogHistory::Empty)) => Some(ours),
             (LogHistory::Empty, theirs) => theirs,

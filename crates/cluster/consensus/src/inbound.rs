@@ -71,7 +71,10 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
             Err(MessageRejection::OtherHistory(from) | MessageRejection::OtherDisk(from))
                 if header.is_some_and(|header| header.history.is_some()) =>
             {
-                return Ok(pb::ExchangeResponse { header: Some(self.local.header(from)), body: None });
+                return Ok(pb::ExchangeResponse {
+                    header: Some(self.local.header(from)),
+                    body: None,
+                });
             }
             admitted => admitted?,
         };
@@ -90,7 +93,10 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
             Ask::Greeting(pb::Blank {}) => Answer::Greeting(pb::Blank {}),
             Ask::Transfer(transfer) => Answer::Transfer(self.transfer(transfer).await?),
         };
-        Ok(pb::ExchangeResponse { header: Some(self.local.header(from)), body: Some(answer) })
+        Ok(pb::ExchangeResponse {
+            header: Some(self.local.header(from)),
+            body: Some(answer),
+        })
     }
 
     /// Installs a snapshot. The caller must have authenticated the sender.
@@ -101,13 +107,27 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         let SnapshotTransfer { opening, content } = transfer;
         let from = self.admit(opening.header.as_ref())?;
         let vote = wire::to_vote(opening.vote)?;
-        let meta = wire::to_snapshot(opening.snapshot.ok_or(MessageRejection::Malformed)?, &content)?;
-        let installed = self.raft().install_full_snapshot(vote, Snapshot { meta, snapshot: content }).await;
+        let meta = wire::to_snapshot(
+            opening.snapshot.ok_or(MessageRejection::Malformed)?,
+            &content,
+        )?;
+        let installed = self
+            .raft()
+            .install_full_snapshot(
+                vote,
+                Snapshot {
+                    meta,
+                    snapshot: content,
+                },
+            )
+            .await;
         let answer = installed.map_err(|_| MessageRejection::NotTakingPart)?;
         // openraft skips a snapshot whose entries are already in the log and committed. The response reports
         // them as durable, but some may still be queued. The disk writes in order, so an empty write waits
         // for them.
-        disk::write(&*self.disk, Vec::new()).await.map_err(|_| MessageRejection::NotTakingPart)?;
+        disk::write(&*self.disk, Vec::new())
+            .await
+            .map_err(|_| MessageRejection::NotTakingPart)?;
         if answer.vote == vote {
             self.turns.record_leader_contact(from);
         }
@@ -144,27 +164,46 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
     /// Validates the header and returns the sender. Rejects a removed node.
     fn recognize(&self, header: Option<&pb::Header>) -> Result<NodeId, MessageRejection> {
         let from = self.local.admit(header)?;
-        if self.published.is_excluded(from) { Err(MessageRejection::Retired(from)) } else { Ok(from) }
+        if self.published.is_excluded(from) {
+            Err(MessageRejection::Retired(from))
+        } else {
+            Ok(from)
+        }
     }
 
-    async fn append(&self, from: NodeId, append: pb::Append) -> Result<pb::Appended, MessageRejection> {
+    async fn append(
+        &self,
+        from: NodeId,
+        append: pb::Append,
+    ) -> Result<pb::Appended, MessageRejection> {
         let request = AppendEntriesRequest {
             vote: wire::to_vote(append.vote)?,
             prev_log_id: append.previous.map(wire::to_log_id),
-            entries: append.entries.into_iter().map(wire::to_entry).collect::<Result<_, _>>()?,
+            entries: append
+                .entries
+                .into_iter()
+                .map(wire::to_entry)
+                .collect::<Result<_, _>>()?,
             leader_commit: append.committed.map(wire::to_log_id),
         };
-        let response =
-            self.raft().append_entries(request).await.map_err(|_| MessageRejection::NotTakingPart)?;
+        let response = self
+            .raft()
+            .append_entries(request)
+            .await
+            .map_err(|_| MessageRejection::NotTakingPart)?;
         if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.turns.record_leader_contact(from);
         }
         let result = match response {
             Ok(_) => pb::appended::Result::Success(pb::Blank {}),
             Err(AppendError::Conflict { .. }) => pb::appended::Result::Conflict(pb::Blank {}),
-            Err(AppendError::HigherVote(vote)) => pb::appended::Result::Higher(wire::from_vote(&vote)),
+            Err(AppendError::HigherVote(vote)) => {
+                pb::appended::Result::Higher(wire::from_vote(&vote))
+            }
         };
-        Ok(pb::Appended { result: Some(result) })
+        Ok(pb::Appended {
+            result: Some(result),
+        })
     }
 
     fn voted(
@@ -178,18 +217,30 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         Ok(from_vote_response(&response))
     }
 
-    async fn transfer(&self, transfer: pb::Transfer) -> Result<pb::TransferResult, MessageRejection> {
+    async fn transfer(
+        &self,
+        transfer: pb::Transfer,
+    ) -> Result<pb::TransferResult, MessageRejection> {
         let vote = wire::to_vote(transfer.vote)?;
-        let request = TransferLeaderRequest::new(vote, transfer.to, transfer.last.map(wire::to_log_id));
+        let request =
+            TransferLeaderRequest::new(vote, transfer.to, transfer.last.map(wire::to_log_id));
         let result = self.raft().handle_transfer_leader(request).await;
         let result = result.map_err(|_| MessageRejection::NotTakingPart)?;
-        Ok(pb::TransferResult { declined: result.err().map(|error| error.to_string()).unwrap_or_default() })
+        Ok(pb::TransferResult {
+            declined: result
+                .err()
+                .map(|error| error.to_string())
+                .unwrap_or_default(),
+        })
     }
 
     /// A ballot only says that a leader has asked for the election. That leader has the term before the ballot's, and a
     /// term has one leader. So a transfer from an earlier leader overrides no lease of a later one.
     fn vote_request(&self, ballot: pb::Ballot) -> Result<VoteRequest<Types<RT>>, WireError> {
-        let (vote, own) = (wire::to_vote(ballot.vote)?, self.raft().metrics().borrow_watched().vote);
+        let (vote, own) = (
+            wire::to_vote(ballot.vote)?,
+            self.raft().metrics().borrow_watched().vote,
+        );
         let is_from_own_leader = own.committed && own.leader_id.term + 1 == vote.leader_id.term;
         Ok(VoteRequest {
             vote,

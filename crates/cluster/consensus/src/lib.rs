@@ -43,7 +43,8 @@ pub use disk::{
     WritePriority,
 };
 pub use error::{
-    MembershipError, ProposeError, RaftStartError, RaftStopReason, ReadError, TransferError, WaitError,
+    MembershipError, ProposeError, RaftStartError, RaftStopReason, ReadError, TransferError,
+    WaitError,
 };
 pub use history::{FoundingId, LogHistory, without_history};
 pub use identity::{MessageRejection, PeerConflict};

@@ -13,7 +13,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     pub(crate) async fn limit_log(self, log: LogStore) {
         let mut instance = self.shared.instance.subscribe();
         while self.shared.published.stopped().is_none() {
-            RT::select2(instance.changed(), join(self.limit_log_of_instance(&log), self.stopped())).await;
+            RT::select2(
+                instance.changed(),
+                join(self.limit_log_of_instance(&log), self.stopped()),
+            )
+            .await;
         }
     }
 
@@ -22,9 +26,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let mut status = self.status();
         let mut purged = None;
         loop {
-            let is_due = |now: &crate::RaftStatus| log.bytes() > LOG_BYTES_MAX && now.applied > purged;
-            let due = status.wait_for(|now| now.stopped.is_some() || is_due(now)).await;
-            let Ok(applied) = due.map(|now| now.applied) else { return };
+            let is_due =
+                |now: &crate::RaftStatus| log.bytes() > LOG_BYTES_MAX && now.applied > purged;
+            let due = status
+                .wait_for(|now| now.stopped.is_some() || is_due(now))
+                .await;
+            let Ok(applied) = due.map(|now| now.applied) else {
+                return;
+            };
             // A snapshot that is being built absorbs the request, so repeat it until one is new enough.
             loop {
                 let (stopped, snapshot) = {
@@ -37,13 +46,27 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 if stopped || self.trigger_snapshot().await.is_err() {
                     return;
                 }
-                drop(status.wait_for(|now| now.stopped.is_some() || now.snapshot > snapshot).await);
+                drop(
+                    status
+                        .wait_for(|now| now.stopped.is_some() || now.snapshot > snapshot)
+                        .await,
+                );
             }
-            if self.raft().trigger().purge_log(applied.unwrap_or_default().0).await.is_err() {
+            if self
+                .raft()
+                .trigger()
+                .purge_log(applied.unwrap_or_default().0)
+                .await
+                .is_err()
+            {
                 return;
             }
             // Replication may delay the purge. The size stays above the limit until then.
-            drop(status.wait_for(|now| now.stopped.is_some() || now.purged >= applied).await);
+            drop(
+                status
+                    .wait_for(|now| now.stopped.is_some() || now.purged >= applied)
+                    .await,
+            );
             purged = applied;
         }
     }

@@ -51,7 +51,12 @@ impl LogStore {
             path: "of this node".to_owned(),
             what: format!("the log: {error}"),
         })?;
-        Ok(Self { log: Arc::new(Mutex::new(log)), disk, published, instance: 0 })
+        Ok(Self {
+            log: Arc::new(Mutex::new(log)),
+            disk,
+            published,
+            instance: 0,
+        })
     }
 
     /// Returns a handle for a new openraft instance. Replication tasks of an earlier one may still run, and must not send
@@ -59,7 +64,10 @@ impl LogStore {
     pub(crate) fn hand_over(&self) -> Self {
         let mut log = self.log();
         log.instance += 1;
-        Self { instance: log.instance, ..self.clone() }
+        Self {
+            instance: log.instance,
+            ..self.clone()
+        }
     }
 
     fn readable_log(&self) -> io::Result<MutexGuard<'_, Log>> {
@@ -78,7 +86,9 @@ impl LogStore {
     }
 
     async fn write(&self, batch: Vec<DiskWrite>) -> io::Result<()> {
-        disk::write(&*self.disk, batch).await.map_err(|error| stop(&self.published, error))
+        disk::write(&*self.disk, batch)
+            .await
+            .map_err(|error| stop(&self.published, error))
     }
 }
 
@@ -90,7 +100,10 @@ fn stop(published: &StateBroadcast, error: DiskError) -> io::Error {
 impl Log {
     fn read(contents: &DiskContents) -> Result<Self, WireError> {
         let place = |bytes: &Option<Vec<u8>>| -> Result<Option<LogId>, WireError> {
-            let id = bytes.as_deref().map(wire::decode::<pb::LogId>).transpose()?;
+            let id = bytes
+                .as_deref()
+                .map(wire::decode::<pb::LogId>)
+                .transpose()?;
             Ok(id.map(wire::to_log_id))
         };
         let mut log = Self {
@@ -113,16 +126,25 @@ impl Log {
 
     fn insert(&mut self, entry: Entry) {
         self.bytes += wire::entry_size(&entry);
-        self.bytes -= self.entries.insert(entry.log_id.index, entry).as_ref().map_or(0, wire::entry_size);
+        self.bytes -= self
+            .entries
+            .insert(entry.log_id.index, entry)
+            .as_ref()
+            .map_or(0, wire::entry_size);
     }
 
     fn remove(&mut self, indices: impl RangeBounds<u64>) {
         let removed = self.entries.extract_if(indices, |_, _| true);
-        self.bytes -= removed.map(|(_, entry)| wire::entry_size(&entry)).sum::<usize>();
+        self.bytes -= removed
+            .map(|(_, entry)| wire::entry_size(&entry))
+            .sum::<usize>();
     }
 
     fn last(&self) -> Option<LogId> {
-        self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
+        self.entries
+            .last_key_value()
+            .map(|(_, entry)| entry.log_id)
+            .or(self.purged)
     }
 }
 
@@ -131,7 +153,12 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogStore {
         &mut self,
         range: Range,
     ) -> io::Result<Vec<Entry>> {
-        Ok(self.readable_log()?.entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self
+            .readable_log()?
+            .entries
+            .range(range)
+            .map(|(_, entry)| entry.clone())
+            .collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -155,7 +182,10 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types<RT>>> {
         let log = self.log();
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
+        Ok(LogState {
+            last_purged_log_id: log.purged,
+            last_log_id: log.last(),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -164,7 +194,8 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.log().vote = Some(*vote);
-        self.write(vec![DiskWrite::Vote(wire::encode(&wire::from_vote(vote)))]).await
+        self.write(vec![DiskWrite::Vote(wire::encode(&wire::from_vote(vote)))])
+            .await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -173,7 +204,9 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
             let published = Arc::clone(&self.published);
             // Do not wait for this write. If it is lost, some entries are just applied slightly later after a restart.
             self.disk.submit(
-                vec![DiskWrite::Committed(wire::encode(&wire::from_log_id(&committed)))],
+                vec![DiskWrite::Committed(wire::encode(&wire::from_log_id(
+                    &committed,
+                )))],
                 WritePriority::Eventually,
                 Box::new(move |result| {
                     if let Err(error) = result {
@@ -189,7 +222,11 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
         Ok(self.log().committed)
     }
 
-    async fn append<Entries>(&mut self, entries: Entries, flushed: IOFlushed<Types<RT>>) -> io::Result<()>
+    async fn append<Entries>(
+        &mut self,
+        entries: Entries,
+        flushed: IOFlushed<Types<RT>>,
+    ) -> io::Result<()>
     where
         Entries: IntoIterator<Item = Entry> + OptionalSend,
         Entries::IntoIter: OptionalSend,
@@ -199,7 +236,10 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
             let mut log = self.log();
             for entry in entries {
                 let index = entry.log_id.index;
-                batch.push(DiskWrite::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) });
+                batch.push(DiskWrite::Entry {
+                    index,
+                    bytes: wire::encode(&wire::from_entry(&entry)),
+                });
                 log.insert(entry);
             }
         }
@@ -224,6 +264,10 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
             log.remove(..=through.index);
         }
         let purged = wire::encode(&wire::from_log_id(&through));
-        self.write(vec![DiskWrite::PurgeThrough(through.index), DiskWrite::Purged(purged)]).await
+        self.write(vec![
+            DiskWrite::PurgeThrough(through.index),
+            DiskWrite::Purged(purged),
+        ])
+        .await
     }
 }

@@ -15,7 +15,10 @@ const BEHIND_MAX: u64 = 100;
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Initialises the cluster with these voters, which must include this node. Call it once, on one of them.
     /// It asks no peer, unlike [`crate::RaftOptions::founding`].
-    pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
+    pub async fn initialize(
+        &self,
+        members: &BTreeMap<NodeId, String>,
+    ) -> Result<(), MembershipError> {
         if !members.contains_key(&self.node()) {
             return Err(MembershipError::NotAmongMembers);
         }
@@ -23,10 +26,17 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if self.shared.local.begin_history(founding) != founding {
             return Err(MembershipError::AlreadyInitialised);
         }
-        let members: BTreeMap<_, _> =
-            members.iter().map(|(node, address)| (node.0, Address(address.clone()))).collect();
+        let members: BTreeMap<_, _> = members
+            .iter()
+            .map(|(node, address)| (node.0, Address(address.clone())))
+            .collect();
         let timeout = self.options().propose_timeout;
-        match RT::timeout(timeout + self.options().start_delay, self.raft().initialize(members)).await {
+        match RT::timeout(
+            timeout + self.options().start_delay,
+            self.raft().initialize(members),
+        )
+        .await
+        {
             Ok(Ok(())) => Ok(()),
             Ok(Err(RaftError::APIError(InitializeError::NotAllowed(_)))) => {
                 Err(MembershipError::AlreadyInitialised)
@@ -60,7 +70,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if behind > BEHIND_MAX {
             return Err(MembershipError::NotCaughtUp { node, behind });
         }
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node.0])), true).await
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node.0])), true)
+            .await
     }
 
     /// Removes a node permanently. Its ID cannot be reused.
@@ -86,19 +97,27 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// must agree and no other change is possible. This version changes one voter in one step, but versions up to 0.16
     /// took two. A node that loses its vote stays as a learner.
     pub async fn finish_change(&self) -> Result<(), MembershipError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true)
+            .await
     }
 
     /// Leaves the joint configuration of an interrupted promotion, as a leader of version 0.16 could. Only tests and the
     /// simulation call this.
     pub async fn begin_joint_promotion(&self, node: NodeId) -> Result<(), MembershipError> {
         let membership = self.membership();
-        let others: BTreeSet<_> = membership.voter_ids().filter(|voter| *voter != node.0).collect();
+        let others: BTreeSet<_> = membership
+            .voter_ids()
+            .filter(|voter| *voter != node.0)
+            .collect();
         let all = others.iter().copied().chain([node.0]).collect();
-        let nodes: BTreeMap<_, _> = membership.nodes().map(|(id, address)| (*id, address.clone())).collect();
-        let joint =
-            Membership::new(vec![others, all], nodes).map_err(|_| MembershipError::NotMember(node))?;
-        self.await_change(self.raft().append_membership(joint, Payload::Blank, [])).await
+        let nodes: BTreeMap<_, _> = membership
+            .nodes()
+            .map(|(id, address)| (*id, address.clone()))
+            .collect();
+        let joint = Membership::new(vec![others, all], nodes)
+            .map_err(|_| MembershipError::NotMember(node))?;
+        self.await_change(self.raft().append_membership(joint, Payload::Blank, []))
+            .await
     }
 
     /// Changes a member's address. A wrong address is safe, because the responding peer must authenticate.
@@ -111,7 +130,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     fn membership(&self) -> Membership {
-        self.raft().metrics().borrow_watched().membership_config.membership().clone()
+        self.raft()
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .clone()
     }
 
     /// Returns how many entries a peer lacks, as far as this leader knows.
@@ -119,20 +143,29 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let next = metrics.last_log_index.map_or(0, |last| last + 1);
-        let matched = metrics.replication.as_ref().and_then(|all| all.get(&node.0).copied().flatten());
+        let matched = metrics
+            .replication
+            .as_ref()
+            .and_then(|all| all.get(&node.0).copied().flatten());
         next.saturating_sub(matched.map_or(0, |matched| matched.index + 1))
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Address>, retain: bool) -> Result<(), MembershipError> {
+    async fn change(
+        &self,
+        change: ChangeMembers<u64, Address>,
+        retain: bool,
+    ) -> Result<(), MembershipError> {
         if !self.status().borrow().started {
             return Err(MembershipError::NotLeader { leader: None });
         }
-        self.await_change(self.raft().change_membership(change, retain)).await
+        self.await_change(self.raft().change_membership(change, retain))
+            .await
     }
 
     async fn await_change<T>(
         &self,
-        changing: impl Future<Output = Result<T, RaftError<Types<RT>, ClientWriteError<Types<RT>>>>> + Send,
+        changing: impl Future<Output = Result<T, RaftError<Types<RT>, ClientWriteError<Types<RT>>>>>
+        + Send,
     ) -> Result<(), MembershipError> {
         match RT::timeout(self.options().propose_timeout, changing).await {
             Ok(Ok(_)) => Ok(()),
@@ -145,14 +178,16 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     fn decline(error: ClientWriteError<Types<RT>>) -> MembershipError {
         use ChangeMembershipError as Change;
         match error {
-            ClientWriteError::ForwardToLeader(forward) => {
-                MembershipError::NotLeader { leader: forward.leader_id.map(NodeId) }
-            }
+            ClientWriteError::ForwardToLeader(forward) => MembershipError::NotLeader {
+                leader: forward.leader_id.map(NodeId),
+            },
             ClientWriteError::LogEntryDiscarded(_) => MembershipError::OutcomeUnknown,
             ClientWriteError::ChangeMembershipError(
                 Change::InProgress(_) | Change::UncommittedLeaderLog(_),
             ) => MembershipError::InProgress,
-            ClientWriteError::ChangeMembershipError(Change::EmptyMembership(_)) => MembershipError::LastVoter,
+            ClientWriteError::ChangeMembershipError(Change::EmptyMembership(_)) => {
+                MembershipError::LastVoter
+            }
             ClientWriteError::ChangeMembershipError(Change::LearnerNotFound(missing)) => {
                 MembershipError::NotMember(NodeId(missing.node_id))
             }

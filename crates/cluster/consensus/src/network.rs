@@ -6,7 +6,9 @@ use crate::pb::exchange_request::Body as Ask;
 use crate::pb::exchange_response::Body as Answer;
 use crate::pb::history::Kind;
 use crate::raft_types::{Address, Snapshot, Types, Vote};
-use crate::transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
+use crate::transport::{
+    RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError,
+};
 use crate::wire::{self, WireError};
 use bytes::Bytes;
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -42,14 +44,21 @@ impl<RT, T: Transport> Clone for Network<RT, T> {
 
 impl<RT, T: Transport> Network<RT, T> {
     pub(crate) fn new(local: Arc<LocalIdentity>, transport: T) -> Self {
-        Self { local, transport, runtime: PhantomData }
+        Self {
+            local,
+            transport,
+            runtime: PhantomData,
+        }
     }
 
     pub(crate) fn peer(&self, node: u64, address: &Address, lane: RaftTrafficClass) -> Peer<RT, T> {
         Peer {
             local: Arc::clone(&self.local),
             transport: self.transport.clone(),
-            to: RaftDestination { node: NodeId(node), address: address.0.clone() },
+            to: RaftDestination {
+                node: NodeId(node),
+                address: address.0.clone(),
+            },
             lane,
             runtime: PhantomData,
         }
@@ -99,8 +108,16 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         self.to.node
     }
 
-    async fn call(&self, lane: RaftTrafficClass, body: Ask, ttl: Duration) -> Result<Answer, RaftCallError> {
-        self.exchange(lane, body, ttl).await?.body.ok_or(RaftCallError::Nonsense)
+    async fn call(
+        &self,
+        lane: RaftTrafficClass,
+        body: Ask,
+        ttl: Duration,
+    ) -> Result<Answer, RaftCallError> {
+        self.exchange(lane, body, ttl)
+            .await?
+            .body
+            .ok_or(RaftCallError::Nonsense)
     }
 
     /// Sends a message and waits at most `ttl`. Any outcome except a response from the right peer is an
@@ -111,7 +128,10 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         body: Ask,
         ttl: Duration,
     ) -> Result<pb::ExchangeResponse, RaftCallError> {
-        let message = pb::ExchangeRequest { header: Some(self.local.header(self.to.node)), body: Some(body) };
+        let message = pb::ExchangeRequest {
+            header: Some(self.local.header(self.to.node)),
+            body: Some(body),
+        };
         let exchange = self.transport.exchange(&self.to, lane, message, ttl);
         let answer = RT::timeout(ttl, exchange)
             .await
@@ -131,13 +151,19 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
     /// Sends a handshake to find out whether the peer is in a newer generation.
     pub(crate) async fn handshake(&self, ttl: Duration) {
         // The call itself checks the peer's generation. A missing response is ignored.
-        drop(self.call(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl).await);
+        drop(
+            self.call(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl)
+                .await,
+        );
     }
 
     /// Asks whether the peer has a history. An empty node joins that history, or stops if the peer knows it with
     /// another disk.
     pub(crate) async fn ask_history(&self, ttl: Duration) -> FoundingAnswer {
-        match self.exchange(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl).await {
+        match self
+            .exchange(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl)
+            .await
+        {
             Ok(response) => match response.header.and_then(|header| header.history?.kind) {
                 Some(Kind::Empty(pb::EmptyHistory { founds })) => FoundingAnswer::Empty { founds },
                 Some(Kind::Unnamed(_) | Kind::Founded(_)) => FoundingAnswer::HasHistory,
@@ -162,9 +188,20 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
 
     /// An older program names no history. A pre-vote has no effect there, and its response shows log and term.
     async fn ask_older_program(&self, ttl: Duration) -> FoundingAnswer {
-        let vote = pb::Vote { term: 0, node: self.local.header(self.to.node).from, committed: false };
-        let ballot = pb::Ballot { vote: Some(vote), last: None, transfer: false };
-        match self.call(RaftTrafficClass::Urgent, Ask::PreVote(ballot), ttl).await {
+        let vote = pb::Vote {
+            term: 0,
+            node: self.local.header(self.to.node).from,
+            committed: false,
+        };
+        let ballot = pb::Ballot {
+            vote: Some(vote),
+            last: None,
+            transfer: false,
+        };
+        match self
+            .call(RaftTrafficClass::Urgent, Ask::PreVote(ballot), ttl)
+            .await
+        {
             Ok(Answer::PreVote(result))
                 if result.last.is_some() || result.vote.is_some_and(|vote| vote.term > 0) =>
             {
@@ -176,9 +213,15 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
     }
 
     fn check(&self, header: Option<&pb::Header>) -> Result<(), RaftCallError> {
-        let from =
-            self.local.admit_response(header).map_err(|refused| RaftCallError::Transport(refused.into()))?;
-        if from == self.to.node { Ok(()) } else { Err(RaftCallError::Nonsense) }
+        let from = self
+            .local
+            .admit_response(header)
+            .map_err(|refused| RaftCallError::Transport(refused.into()))?;
+        if from == self.to.node {
+            Ok(())
+        } else {
+            Err(RaftCallError::Nonsense)
+        }
     }
 
     async fn ballot(
@@ -192,7 +235,10 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             last: request.last_log_id.as_ref().map(wire::from_log_id),
             transfer: request.leadership_transfer_from.is_some(),
         };
-        match self.call(RaftTrafficClass::Urgent, ask(ballot), ttl).await? {
+        match self
+            .call(RaftTrafficClass::Urgent, ask(ballot), ttl)
+            .await?
+        {
             Answer::Vote(result) | Answer::PreVote(result) => Ok(VoteResponse {
                 vote: wire::to_vote(result.vote)?,
                 vote_granted: result.granted,
@@ -254,7 +300,8 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             committed: request.leader_commit.as_ref().map(wire::from_log_id),
         };
         let appended = async {
-            let Answer::Append(appended) = self.call(self.lane, Ask::Append(append), ttl).await? else {
+            let Answer::Append(appended) = self.call(self.lane, Ask::Append(append), ttl).await?
+            else {
                 return Err(RaftCallError::Nonsense);
             };
             Ok(match appended.result.ok_or(RaftCallError::Nonsense)? {
@@ -268,7 +315,9 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
                 }
             })
         };
-        appended.await.map_err(|failed| self.error(failed, RPCTypes::AppendEntries, ttl))
+        appended
+            .await
+            .map_err(|failed| self.error(failed, RPCTypes::AppendEntries, ttl))
     }
 
     async fn vote(
@@ -277,7 +326,9 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         option: RPCOption,
     ) -> Result<VoteResponse<Types<RT>>, RPCError<Types<RT>>> {
         let ttl = option.soft_ttl();
-        self.ballot(request, ttl, Ask::Vote).await.map_err(|failed| self.error(failed, RPCTypes::Vote, ttl))
+        self.ballot(request, ttl, Ask::Vote)
+            .await
+            .map_err(|failed| self.error(failed, RPCTypes::Vote, ttl))
     }
 
     // openraft's default implementation always *grants*, which would make the pre-vote useless.
@@ -308,7 +359,10 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             },
             content: snapshot.snapshot,
         };
-        let sending = RT::timeout(ttl, self.transport.install_snapshot(&self.to, transfer, ttl));
+        let sending = RT::timeout(
+            ttl,
+            self.transport.install_snapshot(&self.to, transfer, ttl),
+        );
         let outcome = match RT::select2(cancel, sending).await {
             openraft::async_runtime::Select2::First(closed) => return Err(closed.into()),
             openraft::async_runtime::Select2::Second(outcome) => outcome,
@@ -320,11 +374,13 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             self.check(answer.header.as_ref())?;
             Ok(SnapshotResponse::new(wire::to_vote(answer.vote)?))
         };
-        installed.await.map_err(|failed| match self.error(failed, RPCTypes::InstallSnapshot, ttl) {
-            RPCError::Timeout(timeout) => timeout.into(),
-            RPCError::Unreachable(unreachable) => unreachable.into(),
-            other => Unreachable::from_string(other).into(),
-        })
+        installed.await.map_err(
+            |failed| match self.error(failed, RPCTypes::InstallSnapshot, ttl) {
+                RPCError::Timeout(timeout) => timeout.into(),
+                RPCError::Unreachable(unreachable) => unreachable.into(),
+                other => Unreachable::from_string(other).into(),
+            },
+        )
     }
 
     async fn transfer_leader(
@@ -338,7 +394,10 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             to: *request.to_node_id(),
             last: request.last_log_id().map(wire::from_log_id),
         };
-        match self.call(RaftTrafficClass::Urgent, Ask::Transfer(transfer), ttl).await {
+        match self
+            .call(RaftTrafficClass::Urgent, Ask::Transfer(transfer), ttl)
+            .await
+        {
             Ok(Answer::Transfer(result)) if result.declined.is_empty() => Ok(Ok(())),
             // openraft only prints this error, so the peer's message need not be parsed.
             Ok(Answer::Transfer(_)) => Ok(Err(TransferLeaderError::LogNotFlushed {

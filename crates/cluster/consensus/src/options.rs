@@ -75,8 +75,17 @@ impl RaftOptions {
 
     /// Returns these options with another timing, and with the timeouts that follow from it.
     pub(crate) fn with_timing(&self, timing: Timing) -> Self {
-        let Self { propose_timeout, read_timeout, .. } = Self::new(self.cluster.clone(), self.node, timing);
-        Self { timing, propose_timeout, read_timeout, ..self.clone() }
+        let Self {
+            propose_timeout,
+            read_timeout,
+            ..
+        } = Self::new(self.cluster.clone(), self.node, timing);
+        Self {
+            timing,
+            propose_timeout,
+            read_timeout,
+            ..self.clone()
+        }
     }
 
     pub(crate) fn config(&self) -> Result<Config, RaftStartError> {
@@ -114,7 +123,9 @@ impl RaftOptions {
             notification_channel_size: Some(16_384),
             ..Config::default()
         };
-        config.validate().map_err(|error| RaftStartError::Options(error.to_string()))
+        config
+            .validate()
+            .map_err(|error| RaftStartError::Options(error.to_string()))
     }
 }
 
@@ -134,6 +145,9 @@ impl FoundingPlan {
             let nodes = spec.nodes.iter().filter(|node| node.kind.votes() == votes);
             nodes.map(|node| (node.id, node.peer.to_string())).collect()
         };
-        Self { voters: nodes(true), others: nodes(false) }
+        Self {
+            voters: nodes(true),
+            others: nodes(false),
+        }
     }
 }

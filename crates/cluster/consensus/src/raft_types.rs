@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder, leader_id_std};
-use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
+use openraft::type_config::alias::{
+    LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
+};
 use openraft::vote::RaftLeaderId;
 use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
 use std::cmp::Ordering;
@@ -98,7 +100,11 @@ const fn _aliases_agree<RT: AsyncRuntime>(
 }
 
 pub(crate) fn vote(term: u64, node: u64, committed: bool) -> Vote {
-    if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) }
+    if committed {
+        Vote::new_committed(term, node)
+    } else {
+        Vote::new(term, node)
+    }
 }
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {

@@ -49,8 +49,12 @@ pub async fn recover(
     survivor: NodeId,
     generation: Generation,
 ) -> Result<RecoveryOutcome, RecoveryError> {
-    let identity =
-        DiskIdentity { cluster: cluster.clone(), node: survivor, new_disk: 0, new_generation: generation };
+    let identity = DiskIdentity {
+        cluster: cluster.clone(),
+        node: survivor,
+        new_disk: 0,
+        new_generation: generation,
+    };
     let disk = RedbDisk::open_existing(directory, &identity)?;
     let result = recover_disk(&disk, survivor, generation).await;
     disk.close();
@@ -65,7 +69,10 @@ pub async fn recover_disk(
 ) -> Result<RecoveryOutcome, RecoveryError> {
     let contents = disk.load()?;
     if generation <= contents.generation {
-        return Err(RecoveryError::GenerationNotNewer { current: contents.generation, given: generation });
+        return Err(RecoveryError::GenerationNotNewer {
+            current: contents.generation,
+            given: generation,
+        });
     }
     let before = DiskSummary::read(&contents).map_err(|error| DiskError::Damaged {
         path: "of the survivor".to_owned(),
@@ -74,7 +81,11 @@ pub async fn recover_disk(
     let Some(address) = before.membership.get_node(&survivor.0) else {
         return Err(RecoveryError::NotVoter(survivor));
     };
-    if !before.membership.voter_ids().any(|voter| voter == survivor.0) {
+    if !before
+        .membership
+        .voter_ids()
+        .any(|voter| voter == survivor.0)
+    {
         return Err(RecoveryError::NotVoter(survivor));
     }
     let alone = Membership::new(
@@ -86,17 +97,31 @@ pub async fn recover_disk(
     // Use a new term, so that the entry cannot be mistaken for another one at the same index.
     let term = before.term + 1;
     let index = before.next_index;
-    let entry = openraft::Entry { log_id: log_id(term, index), payload: Payload::Membership(alone) };
+    let entry = openraft::Entry {
+        log_id: log_id(term, index),
+        payload: Payload::Membership(alone),
+    };
     let mut batch = Vec::new();
-    if let Some(snapshot) = before.snapshot.filter(|snapshot| before.log_next <= snapshot.index) {
+    if let Some(snapshot) = before
+        .snapshot
+        .filter(|snapshot| before.log_next <= snapshot.index)
+    {
         // The node crashed after installing a snapshot and before purging the entries that it replaces. The
         // snapshot covers them all, and keeping them would leave a gap before the new entry.
-        batch.extend([DiskWrite::TruncateFrom(0), DiskWrite::Purged(wire::encode(&snapshot))]);
+        batch.extend([
+            DiskWrite::TruncateFrom(0),
+            DiskWrite::Purged(wire::encode(&snapshot)),
+        ]);
     }
     batch.extend([
         DiskWrite::Generation(generation),
-        DiskWrite::Vote(wire::encode(&wire::from_vote(&vote(term, survivor.0, false)))),
-        DiskWrite::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) },
+        DiskWrite::Vote(wire::encode(&wire::from_vote(&vote(
+            term, survivor.0, false,
+        )))),
+        DiskWrite::Entry {
+            index,
+            bytes: wire::encode(&wire::from_entry(&entry)),
+        },
     ]);
     disk::write(disk, batch).await?;
     Ok(RecoveryOutcome {
@@ -114,7 +139,10 @@ pub async fn recover_disk(
 /// Returns the members as of the end of the log, for use before Raft starts.
 pub(crate) fn members_on_disk(contents: &DiskContents) -> Result<Vec<(u64, Address)>, WireError> {
     let members = DiskSummary::read(contents)?.membership;
-    Ok(members.nodes().map(|(node, address)| (*node, address.clone())).collect())
+    Ok(members
+        .nodes()
+        .map(|(node, address)| (*node, address.clone()))
+        .collect())
 }
 
 /// Term, membership and log positions read from a disk.
@@ -188,15 +216,22 @@ mod tests {
     use bytes::Bytes;
 
     fn entry(index: u64) -> DiskWrite {
-        let entry = openraft::Entry { log_id: log_id(3, index), payload: Payload::Blank };
-        DiskWrite::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) }
+        let entry = openraft::Entry {
+            log_id: log_id(3, index),
+            payload: Payload::Blank,
+        };
+        DiskWrite::Entry {
+            index,
+            bytes: wire::encode(&wire::from_entry(&entry)),
+        }
     }
 
     /// Simulates a crash between installing a snapshot and purging the entries that it replaces.
     #[tokio::test]
     async fn a_snapshot_ahead_of_the_log_leaves_no_gap() {
         let members = [1, 2, 3].map(|id| (id, Address(format!("node-{id}"))));
-        let membership = Membership::new(vec![BTreeSet::from([1, 2, 3])], BTreeMap::from(members)).unwrap();
+        let membership =
+            Membership::new(vec![BTreeSet::from([1, 2, 3])], BTreeMap::from(members)).unwrap();
         let meta = SnapshotMeta {
             last_log_id: Some(log_id(4, 90)),
             last_membership: StoredMembership::new(Some(log_id(4, 80)), membership),
@@ -211,7 +246,14 @@ mod tests {
         let recovered = recover_disk(&disk, NodeId(1), Generation(2)).await.unwrap();
         assert_eq!(recovered.lost, [NodeId(2), NodeId(3)]);
         let after = disk.load().unwrap();
-        assert_eq!(after.log.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [91]);
+        assert_eq!(
+            after
+                .log
+                .iter()
+                .map(|(index, _)| *index)
+                .collect::<Vec<_>>(),
+            [91]
+        );
         let purged: pb::LogId = wire::decode(&after.purged.unwrap()).unwrap();
         assert_eq!((purged.term, purged.index), (4, 90));
         let vote: pb::Vote = wire::decode(&after.vote.unwrap()).unwrap();

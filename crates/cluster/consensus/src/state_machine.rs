@@ -51,9 +51,20 @@ impl StateMachine {
         snapshot: Option<(Vec<u8>, Bytes)>,
         format_max: Format,
     ) -> Result<Self, DiskError> {
-        let snapshot = snapshot.map(|(header, content)| open_snapshot(&header, content)).transpose()?;
-        let core = Core { snapshot, ..Core::default() };
-        Ok(Self { core: Arc::new(Mutex::new(core)), published, disk, format_max, instance: 0 })
+        let snapshot = snapshot
+            .map(|(header, content)| open_snapshot(&header, content))
+            .transpose()?;
+        let core = Core {
+            snapshot,
+            ..Core::default()
+        };
+        Ok(Self {
+            core: Arc::new(Mutex::new(core)),
+            published,
+            disk,
+            format_max,
+            instance: 0,
+        })
     }
 
     /// Returns a handle for a new openraft instance. The worker of an earlier one may still run, and must not apply
@@ -61,7 +72,10 @@ impl StateMachine {
     pub(crate) fn hand_over(&self) -> Self {
         let mut core = self.core();
         core.instance += 1;
-        Self { instance: core.instance, ..self.clone() }
+        Self {
+            instance: core.instance,
+            ..self.clone()
+        }
     }
 
     fn writable_core(&self) -> io::Result<MutexGuard<'_, Core>> {
@@ -79,7 +93,10 @@ impl StateMachine {
         let outcome = match &entry.payload {
             Payload::Blank => None,
             Payload::Membership(membership) => {
-                core.adopt(StoredMembership::new(Some(entry.log_id), membership.clone()));
+                core.adopt(StoredMembership::new(
+                    Some(entry.log_id),
+                    membership.clone(),
+                ));
                 self.published.set_members(&core.retired, core.members());
                 None
             }
@@ -88,7 +105,10 @@ impl StateMachine {
                 let proposal =
                     encoding::decode_proposal_as(&command.0, self.format_max).map_err(|error| {
                         // Never skip an unreadable entry, because this node's state would diverge from the others.
-                        let reason = RaftStopReason::Undecodable { index, why: error.to_string() };
+                        let reason = RaftStopReason::Undecodable {
+                            index,
+                            why: error.to_string(),
+                        };
                         self.published.stop(reason.clone());
                         io::Error::other(reason)
                     })?;
@@ -114,7 +134,11 @@ impl StateMachine {
     async fn store_snapshot(&self, meta: &SnapshotMeta, content: &Bytes) -> io::Result<()> {
         let durable = {
             let mut core = self.writable_core()?;
-            if core.snapshot.as_ref().is_some_and(|(current, _)| current.last_log_id > meta.last_log_id) {
+            if core
+                .snapshot
+                .as_ref()
+                .is_some_and(|(current, _)| current.last_log_id > meta.last_log_id)
+            {
                 return Ok(());
             }
             core.snapshot = Some((meta.clone(), content.clone()));
@@ -122,16 +146,22 @@ impl StateMachine {
             // Submit under the lock, so that two snapshots reach the disk in the order decided here.
             let (done, is_done) = tokio::sync::oneshot::channel();
             self.disk.submit(
-                vec![DiskWrite::Snapshot { header, content: content.clone() }],
+                vec![DiskWrite::Snapshot {
+                    header,
+                    content: content.clone(),
+                }],
                 disk::WritePriority::Now,
                 Box::new(move |result| drop(done.send(result))),
             );
             is_done
         };
-        durable.await.unwrap_or(Err(DiskError::Closed)).map_err(|error| {
-            self.published.stop(RaftStopReason::Disk(error.clone()));
-            io::Error::other(error)
-        })
+        durable
+            .await
+            .unwrap_or(Err(DiskError::Closed))
+            .map_err(|error| {
+                self.published.stop(RaftStopReason::Disk(error.clone()));
+                io::Error::other(error)
+            })
     }
 }
 
@@ -139,7 +169,8 @@ impl Core {
     fn adopt(&mut self, membership: StoredMembership) {
         let is_member = |membership: &Membership, node: &u64| membership.get_node(node).is_some();
         let gone = self.membership.nodes().map(|(node, _)| *node);
-        self.retired.extend(gone.filter(|node| !is_member(membership.membership(), node)));
+        self.retired
+            .extend(gone.filter(|node| !is_member(membership.membership(), node)));
         self.membership = membership;
     }
 
@@ -190,7 +221,10 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { view: self.core().clone(), machine: self.clone() }
+        Builder {
+            view: self.core().clone(),
+            machine: self.clone(),
+        }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, content: Bytes) -> io::Result<()> {
@@ -217,7 +251,12 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
         self.published.set_members(&core.retired, core.members());
         let state = Arc::new(core.state.clone());
         let revision = state.revision;
-        self.published.publish(StateChange { revision, events: Vec::new(), state, skipped: true });
+        self.published.publish(StateChange {
+            revision,
+            events: Vec::new(),
+            state,
+            skipped: true,
+        });
         if let Some(last) = core.applied {
             self.published.set_applied(last.index);
         }
@@ -241,9 +280,14 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let content = self.view.content();
-        let meta =
-            SnapshotMeta { last_log_id: self.view.applied, last_membership: self.view.membership.clone() };
+        let meta = SnapshotMeta {
+            last_log_id: self.view.applied,
+            last_membership: self.view.membership.clone(),
+        };
         self.machine.store_snapshot(&meta, &content).await?;
-        Ok(Snapshot { meta, snapshot: content })
+        Ok(Snapshot {
+            meta,
+            snapshot: content,
+        })
     }
 }

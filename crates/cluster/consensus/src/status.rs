@@ -66,7 +66,10 @@ pub struct RaftStatus {
 
 impl RaftStatus {
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
-        self.members.iter().filter(|(_, member)| member.role == MemberRole::Voter).map(|(node, _)| *node)
+        self.members
+            .iter()
+            .filter(|(_, member)| member.role == MemberRole::Voter)
+            .map(|(node, _)| *node)
     }
 
     pub(crate) fn read<RT: AsyncRuntime>(
@@ -79,7 +82,11 @@ impl RaftStatus {
         let voters: Vec<_> = membership.voter_ids().collect();
         let member = |node: &u64, address: &str| MemberStatus {
             address: address.to_owned(),
-            role: if voters.contains(node) { MemberRole::Voter } else { MemberRole::Learner },
+            role: if voters.contains(node) {
+                MemberRole::Voter
+            } else {
+                MemberRole::Learner
+            },
             matched: metrics
                 .replication
                 .as_ref()

@@ -20,7 +20,8 @@ const ROUND_TRIPS: u32 = 3;
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Transfers the leadership to a voter that has caught up and currently responds quickly.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
-        self.transfer(to, self.options().timing.election_min / ROUND_TRIPS).await
+        self.transfer(to, self.options().timing.election_min / ROUND_TRIPS)
+            .await
     }
 
     /// Transfers the leadership also to a distant voter. That may end in an election, so it is only for a leader that leaves.
@@ -43,34 +44,60 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
 
         let asked_at = RT::Instant::now();
-        self.raft().trigger().heartbeat().await.map_err(|fatal| self.stop_reason(&fatal))?;
+        self.raft()
+            .trigger()
+            .heartbeat()
+            .await
+            .map_err(|fatal| self.stop_reason(&fatal))?;
         let answers = |metrics: &RaftMetrics<Types<RT>>| {
-            let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&to.0).copied().flatten());
+            let acked = metrics
+                .heartbeat
+                .as_ref()
+                .and_then(|all| all.get(&to.0).copied().flatten());
             acked.is_some_and(|acked| *acked >= asked_at)
         };
-        if !self.wait_for_metrics(self.response_timeout(), answers).await {
+        if !self
+            .wait_for_metrics(self.response_timeout(), answers)
+            .await
+        {
             return Err(TransferError::Unreachable(to));
         }
         if RT::Instant::now() - asked_at > timeout {
             return Err(TransferError::TooSlow { node: to, timeout });
         }
         let complete = |metrics: &RaftMetrics<Types<RT>>| {
-            let matched: Option<LogId> =
-                metrics.replication.as_ref().and_then(|all| all.get(&to.0).copied().flatten());
+            let matched: Option<LogId> = metrics
+                .replication
+                .as_ref()
+                .and_then(|all| all.get(&to.0).copied().flatten());
             matched.map(|id| id.index) >= metrics.last_log_index
         };
-        if !self.wait_for_metrics(self.response_timeout(), complete).await {
-            return Err(TransferError::NotCaughtUp { node: to, behind: self.behind(to) });
+        if !self
+            .wait_for_metrics(self.response_timeout(), complete)
+            .await
+        {
+            return Err(TransferError::NotCaughtUp {
+                node: to,
+                behind: self.behind(to),
+            });
         }
         self.check_transfer(to)?;
 
-        self.raft().trigger().transfer_leader(to.0).await.map_err(|fatal| self.stop_reason(&fatal))?;
+        self.raft()
+            .trigger()
+            .transfer_leader(to.0)
+            .await
+            .map_err(|fatal| self.stop_reason(&fatal))?;
         let done = |metrics: &RaftMetrics<Types<RT>>| {
             metrics.current_term > term && metrics.current_leader.is_some()
         };
         if self.wait_for_metrics(timing.election_max, done).await {
             let leader = self.raft().metrics().borrow_watched().current_leader;
-            return if leader == Some(to.0) { Ok(()) } else { Err(TransferError::Failed(to)) };
+            return if leader == Some(to.0) {
+                Ok(())
+            } else {
+                Err(TransferError::Failed(to))
+            };
         }
         // The next voter in the election order will stand.
         Err(TransferError::Failed(to))
@@ -84,10 +111,18 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
-            let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader != self.node());
+            let leader = metrics
+                .current_leader
+                .map(NodeId)
+                .filter(|leader| *leader != self.node());
             return Err(TransferError::NotLeader { leader });
         }
-        if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to.0) {
+        if !metrics
+            .membership_config
+            .membership()
+            .voter_ids()
+            .any(|voter| voter == to.0)
+        {
             return Err(TransferError::NotVoter(to));
         }
         Ok(metrics.current_term)

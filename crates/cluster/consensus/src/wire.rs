@@ -2,7 +2,8 @@
 
 use crate::pb;
 use crate::raft_types::{
-    Address, Command, Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, Vote, log_id, vote,
+    Address, Command, Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, Vote,
+    log_id, vote,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -30,7 +31,10 @@ pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, WireError>
 }
 
 pub(crate) fn from_log_id(id: &LogId) -> pb::LogId {
-    pb::LogId { term: **id.committed_leader_id(), index: id.index }
+    pb::LogId {
+        term: **id.committed_leader_id(),
+        index: id.index,
+    }
 }
 
 pub(crate) fn to_log_id(id: pb::LogId) -> LogId {
@@ -38,7 +42,11 @@ pub(crate) fn to_log_id(id: pb::LogId) -> LogId {
 }
 
 pub(crate) fn from_vote(vote: &Vote) -> pb::Vote {
-    pb::Vote { term: vote.leader_id.term, node: vote.leader_id.voted_for, committed: vote.committed }
+    pb::Vote {
+        term: vote.leader_id.term,
+        node: vote.leader_id.voted_for,
+        committed: vote.committed,
+    }
 }
 
 pub(crate) fn to_vote(given: Option<pb::Vote>) -> Result<Vote, WireError> {
@@ -51,20 +59,31 @@ pub(crate) fn from_membership(membership: &Membership) -> pb::Membership {
         configurations: membership
             .get_joint_config()
             .iter()
-            .map(|voters| pb::Configuration { voters: voters.iter().copied().collect() })
+            .map(|voters| pb::Configuration {
+                voters: voters.iter().copied().collect(),
+            })
             .collect(),
         members: membership
             .nodes()
-            .map(|(node, address)| pb::Member { node: *node, address: address.0.clone() })
+            .map(|(node, address)| pb::Member {
+                node: *node,
+                address: address.0.clone(),
+            })
             .collect(),
     }
 }
 
 pub(crate) fn to_membership(given: pb::Membership) -> Result<Membership, WireError> {
-    let configurations: Vec<BTreeSet<u64>> =
-        given.configurations.into_iter().map(|c| c.voters.into_iter().collect()).collect();
-    let members: BTreeMap<u64, Address> =
-        given.members.into_iter().map(|m| (m.node, Address(m.address))).collect();
+    let configurations: Vec<BTreeSet<u64>> = given
+        .configurations
+        .into_iter()
+        .map(|c| c.voters.into_iter().collect())
+        .collect();
+    let members: BTreeMap<u64, Address> = given
+        .members
+        .into_iter()
+        .map(|m| (m.node, Address(m.address)))
+        .collect();
     Membership::new(configurations, members).map_err(|_| WireError::Membership)
 }
 
@@ -87,9 +106,14 @@ pub(crate) fn from_entry(entry: &Entry) -> pb::Entry {
     let payload = match &entry.payload {
         Payload::Blank => pb::entry::Payload::Blank(pb::Blank {}),
         Payload::Normal(command) => pb::entry::Payload::Command(command.0.clone()),
-        Payload::Membership(membership) => pb::entry::Payload::Membership(from_membership(membership)),
+        Payload::Membership(membership) => {
+            pb::entry::Payload::Membership(from_membership(membership))
+        }
     };
-    pb::Entry { id: Some(from_log_id(&entry.log_id)), payload: Some(payload) }
+    pb::Entry {
+        id: Some(from_log_id(&entry.log_id)),
+        payload: Some(payload),
+    }
 }
 
 pub(crate) fn to_entry(given: pb::Entry) -> Result<Entry, WireError> {
@@ -97,9 +121,14 @@ pub(crate) fn to_entry(given: pb::Entry) -> Result<Entry, WireError> {
     let payload = match given.payload.ok_or(WireError::Missing("payload"))? {
         pb::entry::Payload::Blank(_) => Payload::Blank,
         pb::entry::Payload::Command(bytes) => Payload::Normal(Command(bytes)),
-        pb::entry::Payload::Membership(membership) => Payload::Membership(to_membership(membership)?),
+        pb::entry::Payload::Membership(membership) => {
+            Payload::Membership(to_membership(membership)?)
+        }
     };
-    Ok(Entry { log_id: id, payload })
+    Ok(Entry {
+        log_id: id,
+        payload,
+    })
 }
 
 pub(crate) fn from_snapshot(meta: &SnapshotMeta, content: &Bytes) -> pb::SnapshotHeader {
@@ -112,7 +141,10 @@ pub(crate) fn from_snapshot(meta: &SnapshotMeta, content: &Bytes) -> pb::Snapsho
 }
 
 /// Verifies the content against a snapshot's header, and returns the snapshot metadata.
-pub(crate) fn to_snapshot(header: pb::SnapshotHeader, content: &Bytes) -> Result<SnapshotMeta, WireError> {
+pub(crate) fn to_snapshot(
+    header: pb::SnapshotHeader,
+    content: &Bytes,
+) -> Result<SnapshotMeta, WireError> {
     if header.length != content.len() as u64 || header.crc != crc32c::crc32c(content) {
         return Err(WireError::Malformed);
     }
@@ -128,7 +160,10 @@ pub(crate) fn entry_size(entry: &Entry) -> usize {
         Payload::Blank => 16,
         Payload::Normal(command) => command.0.len() + 32,
         Payload::Membership(membership) => {
-            64 + membership.nodes().map(|(_, address)| address.0.len() + 32).sum::<usize>()
+            64 + membership
+                .nodes()
+                .map(|(_, address)| address.0.len() + 32)
+                .sum::<usize>()
         }
     }
 }
@@ -140,8 +175,13 @@ mod fuzz {
     use twinsite_fuzz::{config, mutated};
 
     fn members() -> pb::Membership {
-        let member = |node: u64| pb::Member { node, address: format!("10.0.0.{node}:7100") };
-        let configuration = |voters: &[u64]| pb::Configuration { voters: voters.to_vec() };
+        let member = |node: u64| pb::Member {
+            node,
+            address: format!("10.0.0.{node}:7100"),
+        };
+        let configuration = |voters: &[u64]| pb::Configuration {
+            voters: voters.to_vec(),
+        };
         pb::Membership {
             configurations: vec![configuration(&[1, 2, 3]), configuration(&[2, 3, 4])],
             members: (1..=5).map(member).collect(),
@@ -149,19 +189,40 @@ mod fuzz {
     }
 
     fn entries() -> Vec<Vec<u8>> {
-        let id = Some(pb::LogId { term: 7, index: 300 });
+        let id = Some(pb::LogId {
+            term: 7,
+            index: 300,
+        });
         let payloads = [
             pb::entry::Payload::Blank(pb::Blank {}),
             pb::entry::Payload::Command(b"a command".to_vec().into()),
             pb::entry::Payload::Membership(members()),
         ];
-        payloads.map(|payload| encode(&pb::Entry { id, payload: Some(payload) })).into()
+        payloads
+            .map(|payload| {
+                encode(&pb::Entry {
+                    id,
+                    payload: Some(payload),
+                })
+            })
+            .into()
     }
 
     fn headers() -> Vec<Vec<u8>> {
-        let last = Some(pb::LogId { term: 7, index: 300 });
-        let membership = pb::StoredMembership { id: last, membership: Some(members()) };
-        vec![encode(&pb::SnapshotHeader { last, membership: Some(membership), length: 0, crc: 0 })]
+        let last = Some(pb::LogId {
+            term: 7,
+            index: 300,
+        });
+        let membership = pb::StoredMembership {
+            id: last,
+            membership: Some(members()),
+        };
+        vec![encode(&pb::SnapshotHeader {
+            last,
+            membership: Some(membership),
+            length: 0,
+            crc: 0,
+        })]
     }
 
     proptest! {

@@ -37,7 +37,9 @@ use crate::document::Document;
 use diagnostics::Diagnostics;
 use site::Sites;
 use std::collections::BTreeMap;
-use twinsite_model::spec::{AcmeSpec, CertificateSpec, Cidr, HealthSpec, RouteSpec, Scheme, UpstreamSpec};
+use twinsite_model::spec::{
+    AcmeSpec, CertificateSpec, Cidr, HealthSpec, RouteSpec, Scheme, UpstreamSpec,
+};
 
 /// The cluster settings that a Caddyfile translates to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -65,7 +67,10 @@ pub struct AdaptedConfig {
 }
 
 /// Translates a document, or returns all errors that prevent the translation.
-pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<AdaptedConfig, Vec<AdaptError>> {
+pub fn adapt(
+    document: &Document,
+    adapt_options: &AdaptOptions,
+) -> Result<AdaptedConfig, Vec<AdaptError>> {
     let mut notes = Diagnostics::default();
     let options = options::read(&document.options, adapt_options, &mut notes);
     let mut backends = proxy::Backends::default();
@@ -82,8 +87,13 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
         health.get_or_insert_default();
     }
     let with_probes = upstreams.into_iter().filter_map(|upstream| {
-        let health = upstream.probe.overrides(socket_io.contains(&upstream.name), &mut notes);
-        Some(UpstreamSpec { health, ..upstream.spec? })
+        let health = upstream
+            .probe
+            .overrides(socket_io.contains(&upstream.name), &mut notes);
+        Some(UpstreamSpec {
+            health,
+            ..upstream.spec?
+        })
     });
     let mut upstreams: Vec<_> = with_probes.collect();
     if let Some(health) = &mut health {
@@ -93,9 +103,18 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
         upstreams,
         routes: routes.iter().map(|route| route.spec.clone()).collect(),
         health,
-        certificates: sites.certificates.list.iter().map(|(certificate, _)| certificate.clone()).collect(),
+        certificates: sites
+            .certificates
+            .list
+            .iter()
+            .map(|(certificate, _)| certificate.clone())
+            .collect(),
         acme: sites.certificates.orders.spec(&mut notes),
-        ports: sites.ports.iter().map(|(port, (scheme, _))| (*port, *scheme)).collect(),
+        ports: sites
+            .ports
+            .iter()
+            .map(|(port, (scheme, _))| (*port, *scheme))
+            .collect(),
         trusted_proxies: options.trusted_proxies,
         idle_per_upstream_max,
         head_bytes_max: options.head_bytes_max,
@@ -121,5 +140,9 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
         }
     }
     let (errors, traps) = notes.into_parts();
-    if errors.is_empty() { Ok(AdaptedConfig { traps, ..adapted }) } else { Err(errors) }
+    if errors.is_empty() {
+        Ok(AdaptedConfig { traps, ..adapted })
+    } else {
+        Err(errors)
+    }
 }

@@ -19,7 +19,9 @@ pub enum SyntaxErrorKind {
     #[error("the file has more than {0} bytes; split it")]
     TooLong(usize),
     /// `{$` without `}`.
-    #[error("`{{$` begins an environment variable that does not end; close it with `}}`, as in `{{$NAME}}`")]
+    #[error(
+        "`{{$` begins an environment variable that does not end; close it with `}}`, as in `{{$NAME}}`"
+    )]
     VariableWithoutEnd,
     /// An unterminated quotation.
     #[error("the quotation that begins here does not end; close it with {0}")]
@@ -117,6 +119,10 @@ pub enum SyntaxErrorKind {
 
 impl SyntaxErrorKind {
     pub(crate) fn at(self, place: &SourceLocation) -> CaddyfileError {
-        CaddyfileError { place: place.clone(), problem: self, unset_variables: Vec::new() }
+        CaddyfileError {
+            place: place.clone(),
+            problem: self,
+            unset_variables: Vec::new(),
+        }
     }
 }

@@ -7,7 +7,9 @@ struct FuzzEnvironment;
 
 impl SourceEnvironment for FuzzEnvironment {
     fn variable(&self, name: &str) -> Option<String> {
-        name.len().is_multiple_of(2).then(|| format!("{name} {{ {name}"))
+        name.len()
+            .is_multiple_of(2)
+            .then(|| format!("{name} {{ {name}"))
     }
 
     fn files(&self, pattern: &str, _: &str) -> Result<Vec<(String, String)>, String> {
@@ -27,7 +29,10 @@ pub fn check_document(bytes: &[u8]) {
         Err(error) => {
             let lines = text.split('\n').count();
             assert!(error.place.line <= lines.max(1), "{error}");
-            assert!(!error.to_string().contains('\n') || text.contains('\n'), "{error}");
+            assert!(
+                !error.to_string().contains('\n') || text.contains('\n'),
+                "{error}"
+            );
         }
     }
 }

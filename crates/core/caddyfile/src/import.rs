@@ -22,12 +22,25 @@ pub(crate) struct Imports<'s> {
 }
 
 impl<'s> Imports<'s> {
-    pub(crate) fn new(environment: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
-        Self { environment, snippets: BTreeMap::new(), imported: 0, unset }
+    pub(crate) fn new(
+        environment: &'s dyn SourceEnvironment,
+        unset: &'s mut Vec<UnsetVariable>,
+    ) -> Self {
+        Self {
+            environment,
+            snippets: BTreeMap::new(),
+            imported: 0,
+            unset,
+        }
     }
 
     /// Defines a snippet for later imports.
-    pub(crate) fn define(&mut self, name: &str, at: &Word, words: Vec<Word>) -> Result<(), CaddyfileError> {
+    pub(crate) fn define(
+        &mut self,
+        name: &str,
+        at: &Word,
+        words: Vec<Word>,
+    ) -> Result<(), CaddyfileError> {
         if self.snippets.contains_key(name) {
             return Err(SyntaxErrorKind::SnippetTwice(name.to_owned()).at(&at.place));
         }
@@ -73,11 +86,17 @@ impl<'s> Imports<'s> {
 
     fn files(&mut self, name: &Word) -> Result<Vec<Word>, CaddyfileError> {
         let files = self.environment.files(&name.text, &name.place.file);
-        let files =
-            files.map_err(|why| SyntaxErrorKind::Import { name: name.text.clone(), why }.at(&name.place))?;
+        let files = files.map_err(|why| {
+            SyntaxErrorKind::Import {
+                name: name.text.clone(),
+                why,
+            }
+            .at(&name.place)
+        })?;
         let mut words = Vec::new();
         for (file, content) in files {
-            let characters = text::characters(&Arc::from(file), &content, self.environment, self.unset)?;
+            let characters =
+                text::characters(&Arc::from(file), &content, self.environment, self.unset)?;
             words.extend(lexer::words(&characters)?);
         }
         Ok(words)
@@ -89,15 +108,29 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
     if word.text == "{block}" && !word.is_quoted {
         return Ok(block.to_vec());
     }
-    let inner = word.text.strip_prefix("{args[").and_then(|rest| rest.strip_suffix("]}"));
+    let inner = word
+        .text
+        .strip_prefix("{args[")
+        .and_then(|rest| rest.strip_suffix("]}"));
     if let Some((from, to)) = inner.and_then(|range| range.split_once(':')) {
-        let bound = |text: &str, open: usize| if text.is_empty() { Ok(open) } else { text.parse() };
+        let bound = |text: &str, open: usize| {
+            if text.is_empty() {
+                Ok(open)
+            } else {
+                text.parse()
+            }
+        };
         let bounds = bound(from, 0).and_then(|from| Ok((from, bound(to, arguments.len())?)));
         let (from, to) =
             bounds.map_err(|_| SyntaxErrorKind::BadArgument(word.text.clone()).at(&word.place))?;
-        let some = arguments.get(from..to).ok_or_else(|| missing(&word, &word.text, arguments))?;
-        let place_of =
-            |argument: &Word| Word { place: word.place.clone(), begins_line: false, ..argument.clone() };
+        let some = arguments
+            .get(from..to)
+            .ok_or_else(|| missing(&word, &word.text, arguments))?;
+        let place_of = |argument: &Word| Word {
+            place: word.place.clone(),
+            begins_line: false,
+            ..argument.clone()
+        };
         let mut words: Vec<_> = some.iter().map(place_of).collect();
         if let Some(first) = words.first_mut() {
             first.begins_line = word.begins_line;
@@ -112,28 +145,41 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
             Some(end) => &rest[begin..=begin + end],
             None => break,
         };
-        let index = placeholder.trim_end_matches('}').trim_start_matches("{args");
+        let index = placeholder
+            .trim_end_matches('}')
+            .trim_start_matches("{args");
         // `{args.0}` is the older way to write it.
-        let index = index
-            .strip_prefix('.')
-            .or_else(|| index.strip_prefix('[').and_then(|index| index.strip_suffix(']')));
+        let index = index.strip_prefix('.').or_else(|| {
+            index
+                .strip_prefix('[')
+                .and_then(|index| index.strip_suffix(']'))
+        });
         let Some(index) = index else {
             return Err(SyntaxErrorKind::BadArgument(placeholder.to_owned()).at(&word.place));
         };
         let index: usize = index
             .parse()
             .map_err(|_| SyntaxErrorKind::BadArgument(placeholder.to_owned()).at(&word.place))?;
-        let argument = arguments.get(index).ok_or_else(|| missing(&word, placeholder, arguments))?;
+        let argument = arguments
+            .get(index)
+            .ok_or_else(|| missing(&word, placeholder, arguments))?;
         text += &rest[..begin];
         text += &argument.text;
         is_quoted |= argument.is_quoted;
         rest = &rest[begin + placeholder.len()..];
     }
     text += rest;
-    Ok(vec![Word { text, is_quoted, ..word }])
+    Ok(vec![Word {
+        text,
+        is_quoted,
+        ..word
+    }])
 }
 
 fn missing(word: &Word, placeholder: &str, arguments: &[Word]) -> CaddyfileError {
-    SyntaxErrorKind::NoSuchArgument { placeholder: placeholder.to_owned(), given: arguments.len() }
-        .at(&word.place)
+    SyntaxErrorKind::NoSuchArgument {
+        placeholder: placeholder.to_owned(),
+        given: arguments.len(),
+    }
+    .at(&word.place)
 }

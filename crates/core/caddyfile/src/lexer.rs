@@ -7,7 +7,11 @@ use crate::text::Character;
 
 /// Splits the whole text into words.
 pub(crate) fn words(text: &[Character]) -> Result<Vec<Word>, CaddyfileError> {
-    let mut lexer = Lexer { text, at: 0, begins_line: true };
+    let mut lexer = Lexer {
+        text,
+        at: 0,
+        begins_line: true,
+    };
     let mut words = Vec::new();
     while let Some(word) = lexer.word()? {
         words.push(word);
@@ -29,7 +33,9 @@ impl Lexer<'_> {
 
     fn word(&mut self) -> Result<Option<Word>, CaddyfileError> {
         self.skip_space();
-        let Some(first) = self.text.get(self.at) else { return Ok(None) };
+        let Some(first) = self.text.get(self.at) else {
+            return Ok(None);
+        };
         let place = first.place.clone();
         let begins_line = std::mem::replace(&mut self.begins_line, false);
         let (text, is_quoted) = match first.is {
@@ -37,7 +43,13 @@ impl Lexer<'_> {
             '<' if self.peek(1) == Some('<') => (self.heredoc(&place)?, true),
             _ => (self.bare(), false),
         };
-        Ok(Some(Word { text, place, is_quoted, begins_line, depth: 0 }))
+        Ok(Some(Word {
+            text,
+            place,
+            is_quoted,
+            begins_line,
+            depth: 0,
+        }))
     }
 
     /// Skips whitespace and comments. A comment starts only where a word could start. `\` at the end of a
@@ -132,7 +144,11 @@ impl Lexer<'_> {
     /// Consumes the rest of the line and returns it without the line ending.
     fn line(&mut self) -> String {
         let rest = &self.text[self.at.min(self.text.len())..];
-        let line: String = rest.iter().map(|one| one.is).take_while(|is| *is != '\n').collect();
+        let line: String = rest
+            .iter()
+            .map(|one| one.is)
+            .take_while(|is| *is != '\n')
+            .collect();
         self.at += line.chars().count() + 1;
         line.trim_end_matches('\r').to_owned()
     }
@@ -147,7 +163,10 @@ fn ends_text<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
     (rest.is_empty() || rest.starts_with(char::is_whitespace)).then_some(padding)
 }
 
-fn without_padding(lines: &[(String, SourceLocation)], padding: &str) -> Result<String, CaddyfileError> {
+fn without_padding(
+    lines: &[(String, SourceLocation)],
+    padding: &str,
+) -> Result<String, CaddyfileError> {
     let mut text = String::new();
     for (number, (line, place)) in lines.iter().enumerate() {
         if number > 0 {
@@ -182,31 +201,53 @@ mod tests {
     }
 
     fn cut(text: &str) -> Result<Vec<Word>, CaddyfileError> {
-        words(&characters(&Arc::from("Caddyfile"), text, &TestEnvironment, &mut Vec::new())?)
+        words(&characters(
+            &Arc::from("Caddyfile"),
+            text,
+            &TestEnvironment,
+            &mut Vec::new(),
+        )?)
     }
 
     /// Formats words as `line:column:text`. `"` marks a quoted word, and `>` the first word of a line.
     fn format_words(text: &str) -> Vec<String> {
         let format_word = |word: &Word| {
-            let (begin, quote) =
-                (if word.begins_line { ">" } else { "" }, if word.is_quoted { "\"" } else { "" });
-            format!("{}:{}:{begin}{quote}{}{quote}", word.place.line, word.place.column, word.text)
+            let (begin, quote) = (
+                if word.begins_line { ">" } else { "" },
+                if word.is_quoted { "\"" } else { "" },
+            );
+            format!(
+                "{}:{}:{begin}{quote}{}{quote}",
+                word.place.line, word.place.column, word.text
+            )
         };
         cut(text).unwrap().iter().map(format_word).collect()
     }
 
     #[test]
     fn words_end_at_spaces_and_comments_begin_words() {
-        assert_eq!(format_words("a  b#c\t# d {\n}"), ["1:1:>a", "1:4:b#c", "2:1:>}"]);
+        assert_eq!(
+            format_words("a  b#c\t# d {\n}"),
+            ["1:1:>a", "1:4:b#c", "2:1:>}"]
+        );
         assert_eq!(format_words("\r\n x\r\n"), ["2:2:>x"]);
         assert!(format_words("# nothing").is_empty() && format_words("").is_empty());
     }
 
     #[test]
     fn quotations_hold_anything() {
-        assert_eq!(format_words(r#"a "b c" d"#), ["1:1:>a", "1:3:\"b c\"", "1:9:d"]);
-        assert_eq!(format_words("\"a\\\"b\\n\" `c\"\\`"), ["1:1:>\"a\"b\\n\"", "1:10:\"c\"\\\""]);
-        assert_eq!(format_words("\"a\nb\" c\nd"), ["1:1:>\"a\nb\"", "2:4:c", "3:1:>d"]);
+        assert_eq!(
+            format_words(r#"a "b c" d"#),
+            ["1:1:>a", "1:3:\"b c\"", "1:9:d"]
+        );
+        assert_eq!(
+            format_words("\"a\\\"b\\n\" `c\"\\`"),
+            ["1:1:>\"a\"b\\n\"", "1:10:\"c\"\\\""]
+        );
+        assert_eq!(
+            format_words("\"a\nb\" c\nd"),
+            ["1:1:>\"a\nb\"", "2:4:c", "3:1:>d"]
+        );
         assert_eq!(format_words("a\"b c\""), ["1:1:>a\"b", "1:5:c\""]);
     }
 
@@ -219,15 +260,29 @@ mod tests {
 
     #[test]
     fn variables_are_expanded_before_words_are_split() {
-        assert_eq!(format_words("x {$TWO} y"), ["1:1:>x", "1:3:a", "1:3:b", "1:10:y"]);
+        assert_eq!(
+            format_words("x {$TWO} y"),
+            ["1:1:>x", "1:3:a", "1:3:b", "1:10:y"]
+        );
         assert_eq!(format_words("{$NONE}{$NONE:d:e} {$NONE:}"), ["1:8:>d:e"]);
     }
 
     #[test]
     fn heredocs_lose_their_indentation() {
         let text = "respond <<HTML\n    <p>\n\n      a</p>\n    HTML 200\nx";
-        assert_eq!(format_words(text), ["1:1:>respond", "1:9:\"<p>\n\n  a</p>\"", "5:10:200", "6:1:>x"]);
-        assert_eq!(format_words("a <<E\r\nb\r\nE\r\nc"), ["1:1:>a", "1:3:\"b\"", "4:1:>c"]);
+        assert_eq!(
+            format_words(text),
+            [
+                "1:1:>respond",
+                "1:9:\"<p>\n\n  a</p>\"",
+                "5:10:200",
+                "6:1:>x"
+            ]
+        );
+        assert_eq!(
+            format_words("a <<E\r\nb\r\nE\r\nc"),
+            ["1:1:>a", "1:3:\"b\"", "4:1:>c"]
+        );
         assert_eq!(format_words("a <<E\nE"), ["1:1:>a", "1:3:\"\""]);
     }
 
@@ -237,11 +292,20 @@ mod tests {
             let error = cut(text).unwrap_err();
             (error.place.line, error.place.column, error.problem)
         };
-        assert_eq!(place("a\n \"b"), (2, 2, SyntaxErrorKind::QuotationWithoutEnd('"')));
+        assert_eq!(
+            place("a\n \"b"),
+            (2, 2, SyntaxErrorKind::QuotationWithoutEnd('"'))
+        );
         assert_eq!(place("a {$B"), (1, 3, SyntaxErrorKind::VariableWithoutEnd));
         assert_eq!(place("a <<"), (1, 3, SyntaxErrorKind::NoMarker));
         assert_eq!(place("a <<E b\nE"), (1, 3, SyntaxErrorKind::NoMarker));
-        assert_eq!(place("a <<E\nb"), (1, 3, SyntaxErrorKind::TextWithoutEnd("E".to_owned())));
-        assert_eq!(place("a <<E\n  b\n c\n  E"), (3, 1, SyntaxErrorKind::Padding("  ".to_owned())));
+        assert_eq!(
+            place("a <<E\nb"),
+            (1, 3, SyntaxErrorKind::TextWithoutEnd("E".to_owned()))
+        );
+        assert_eq!(
+            place("a <<E\n  b\n c\n  E"),
+            (3, 1, SyntaxErrorKind::Padding("  ".to_owned()))
+        );
     }
 }

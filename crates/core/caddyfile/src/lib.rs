@@ -24,14 +24,24 @@ pub use text::{BYTES_MAX, UnsetVariable};
 use std::sync::Arc;
 
 /// Parses a Caddyfile. `name` is the file name for messages.
-pub fn read(name: &str, text: &str, environment: &dyn SourceEnvironment) -> Result<Document, CaddyfileError> {
+pub fn read(
+    name: &str,
+    text: &str,
+    environment: &dyn SourceEnvironment,
+) -> Result<Document, CaddyfileError> {
     let file: Arc<str> = Arc::from(name);
     let mut unset_variables = Vec::new();
     let document = text::characters(&file, text, environment, &mut unset_variables)
         .and_then(|characters| lexer::words(&characters))
         .and_then(|words| parse::Parser::new(environment, &mut unset_variables).document(words));
     match document {
-        Ok(document) => Ok(Document { unset_variables, ..document }),
-        Err(error) => Err(CaddyfileError { unset_variables, ..error }),
+        Ok(document) => Ok(Document {
+            unset_variables,
+            ..document
+        }),
+        Err(error) => Err(CaddyfileError {
+            unset_variables,
+            ..error
+        }),
     }
 }

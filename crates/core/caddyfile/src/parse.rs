@@ -17,8 +17,14 @@ pub(crate) struct Parser<'s> {
 }
 
 impl<'s> Parser<'s> {
-    pub(crate) fn new(environment: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
-        Self { imports: Imports::new(environment, unset), words: VecDeque::new() }
+    pub(crate) fn new(
+        environment: &'s dyn SourceEnvironment,
+        unset: &'s mut Vec<UnsetVariable>,
+    ) -> Self {
+        Self {
+            imports: Imports::new(environment, unset),
+            words: VecDeque::new(),
+        }
     }
 
     /// Parses all words.
@@ -28,7 +34,9 @@ impl<'s> Parser<'s> {
         let mut is_first = true;
         while let Some(word) = self.words.front() {
             if word.is_begin() {
-                let Some(begin) = self.words.pop_front() else { break };
+                let Some(begin) = self.words.pop_front() else {
+                    break;
+                };
                 if !is_first {
                     return Err(SyntaxErrorKind::OptionsNotFirst.at(&begin.place));
                 }
@@ -38,7 +46,11 @@ impl<'s> Parser<'s> {
             } else if word.text == "import" && !word.is_quoted {
                 self.import_here()?;
             } else if word.text.starts_with("&(") {
-                let name = word.text.trim_start_matches("&(").trim_end_matches(')').to_owned();
+                let name = word
+                    .text
+                    .trim_start_matches("&(")
+                    .trim_end_matches(')')
+                    .to_owned();
                 return Err(SyntaxErrorKind::NamedRoute(name).at(&word.place));
             } else if word.text.starts_with('(') && !word.is_quoted {
                 self.snippet()?;
@@ -57,7 +69,11 @@ impl<'s> Parser<'s> {
 
     /// Takes the next word if it is on the current line.
     fn next_of_line(&mut self) -> Option<Word> {
-        if self.line_goes_on() { self.words.pop_front() } else { None }
+        if self.line_goes_on() {
+            self.words.pop_front()
+        } else {
+            None
+        }
     }
 
     /// Replaces an `import` line with the imported words. Like any directive, the import takes its whole line.
@@ -76,12 +92,20 @@ impl<'s> Parser<'s> {
 
     /// Parses `(name) { ... }`. The body stays a list of words, which is parsed at each import.
     fn snippet(&mut self) -> Result<(), CaddyfileError> {
-        let Some(header) = self.words.pop_front() else { return Ok(()) };
-        let name = header.text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+        let Some(header) = self.words.pop_front() else {
+            return Ok(());
+        };
+        let name = header
+            .text
+            .strip_prefix('(')
+            .and_then(|rest| rest.strip_suffix(')'));
         let Some(name) = name.filter(|name| !name.is_empty()) else {
             return Err(SyntaxErrorKind::SnippetName.at(&header.place));
         };
-        let begin = self.words.pop_front().filter(|word| word.is_begin() && !word.begins_line);
+        let begin = self
+            .words
+            .pop_front()
+            .filter(|word| word.is_begin() && !word.begins_line);
         let begin = begin.ok_or_else(|| SyntaxErrorKind::SnippetName.at(&header.place))?;
         let inner = self.words_of_block(&begin)?;
         self.imports.define(name, &header, inner)
@@ -95,25 +119,38 @@ impl<'s> Parser<'s> {
             let Some(word) = self.words.front() else {
                 return match addresses.last().filter(|_| another) {
                     Some(last) => Err(SyntaxErrorKind::AddressMissing.at(&last.place)),
-                    None => Ok(Site { addresses, directives: Vec::new() }),
+                    None => Ok(Site {
+                        addresses,
+                        directives: Vec::new(),
+                    }),
                 };
             };
             if word.begins_line && !another {
                 let directives = self.rest_of_file()?;
-                return Ok(Site { addresses, directives });
+                return Ok(Site {
+                    addresses,
+                    directives,
+                });
             }
             if word.is_begin() {
                 if let Some(last) = addresses.last().filter(|_| another) {
                     return Err(SyntaxErrorKind::AddressMissing.at(&last.place));
                 }
-                let Some(begin) = self.words.pop_front() else { continue };
+                let Some(begin) = self.words.pop_front() else {
+                    continue;
+                };
                 let directives = self.block(&begin, 1)?;
-                return Ok(Site { addresses, directives });
+                return Ok(Site {
+                    addresses,
+                    directives,
+                });
             }
             if word.is_end() {
                 return Err(SyntaxErrorKind::EndWithoutBlock.at(&word.place));
             }
-            let Some(mut word) = self.words.pop_front() else { continue };
+            let Some(mut word) = self.words.pop_front() else {
+                continue;
+            };
             check_brace(&word)?;
             if word.text == "import" {
                 return Err(SyntaxErrorKind::ImportOfAddresses.at(&word.place));
@@ -169,7 +206,9 @@ impl<'s> Parser<'s> {
 
     /// Parses one directive. Returns `None` after expanding an import.
     fn directive(&mut self, depth: usize) -> Result<Option<Directive>, CaddyfileError> {
-        let Some(name) = self.words.pop_front() else { return Ok(None) };
+        let Some(name) = self.words.pop_front() else {
+            return Ok(None);
+        };
         if name.is_begin() {
             return Err(SyntaxErrorKind::BlockOfNothing.at(&name.place));
         }
@@ -182,7 +221,11 @@ impl<'s> Parser<'s> {
             return Err(SyntaxErrorKind::SitesWithinSite.at(&name.place));
         }
         check_brace(&name)?;
-        let mut directive = Directive { name, arguments: Vec::new(), block: None };
+        let mut directive = Directive {
+            name,
+            arguments: Vec::new(),
+            block: None,
+        };
         while let Some(word) = self.next_of_line() {
             if word.is_begin() {
                 directive.block = Some(self.block(&word, depth + 1)?);
@@ -247,7 +290,11 @@ impl<'s> Parser<'s> {
 /// Rejects `word{`, which lacks the space before the brace.
 fn check_brace(word: &Word) -> Result<(), CaddyfileError> {
     let forgot = !word.is_quoted && word.text.len() > 1 && word.text.ends_with('{');
-    if forgot { Err(SyntaxErrorKind::BeginWithoutSpace(word.text.clone()).at(&word.place)) } else { Ok(()) }
+    if forgot {
+        Err(SyntaxErrorKind::BeginWithoutSpace(word.text.clone()).at(&word.place))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -264,7 +311,10 @@ mod tests {
         }
 
         fn files(&self, pattern: &str, from: &str) -> Result<Vec<(String, String)>, String> {
-            let text = self.0.get(pattern).ok_or_else(|| format!("not beside {from}"))?;
+            let text = self
+                .0
+                .get(pattern)
+                .ok_or_else(|| format!("not beside {from}"))?;
             Ok(vec![(pattern.to_owned(), (*text).to_owned())])
         }
     }
@@ -280,9 +330,15 @@ mod tests {
 
     fn line(directive: &Directive) -> String {
         let words = std::iter::once(&directive.name).chain(&directive.arguments);
-        let mut line = words.map(|word| word.text.as_str()).collect::<Vec<_>>().join(" ");
+        let mut line = words
+            .map(|word| word.text.as_str())
+            .collect::<Vec<_>>()
+            .join(" ");
         if let Some(block) = &directive.block {
-            line += &format!(" {{{}}}", block.iter().map(line_of).collect::<Vec<_>>().join("; "));
+            line += &format!(
+                " {{{}}}",
+                block.iter().map(line_of).collect::<Vec<_>>().join("; ")
+            );
         }
         line
     }
@@ -294,12 +350,23 @@ mod tests {
     /// Formats a document as one line.
     fn format_document(text: &str) -> String {
         let document = read(text).unwrap();
-        let mut parts: Vec<String> =
-            document.options.iter().map(|option| format!("option {}", line(option))).collect();
+        let mut parts: Vec<String> = document
+            .options
+            .iter()
+            .map(|option| format!("option {}", line(option)))
+            .collect();
         for site in &document.sites {
-            let addresses: Vec<_> = site.addresses.iter().map(|word| word.text.as_str()).collect();
+            let addresses: Vec<_> = site
+                .addresses
+                .iter()
+                .map(|word| word.text.as_str())
+                .collect();
             let directives: Vec<_> = site.directives.iter().map(line_of).collect();
-            parts.push(format!("{} [{}]", addresses.join("+"), directives.join("; ")));
+            parts.push(format!(
+                "{} [{}]",
+                addresses.join("+"),
+                directives.join("; ")
+            ));
         }
         parts.join(" | ")
     }
@@ -321,22 +388,36 @@ mod tests {
 
     #[test]
     fn a_list_of_addresses_goes_on_after_a_comma() {
-        assert_eq!(format_document("a,\nb c {\n x\n}\n:80 {\n}"), "a+b+c [x] | :80 []");
-        assert_eq!(syntax_error("a, {\n}"), (1, 1, SyntaxErrorKind::AddressMissing));
+        assert_eq!(
+            format_document("a,\nb c {\n x\n}\n:80 {\n}"),
+            "a+b+c [x] | :80 []"
+        );
+        assert_eq!(
+            syntax_error("a, {\n}"),
+            (1, 1, SyntaxErrorKind::AddressMissing)
+        );
         assert_eq!(syntax_error("a,"), (1, 1, SyntaxErrorKind::AddressMissing));
-        assert_eq!(syntax_error("a,b {\n}"), (1, 1, SyntaxErrorKind::CommaInAddress("a,b".to_owned())));
+        assert_eq!(
+            syntax_error("a,b {\n}"),
+            (1, 1, SyntaxErrorKind::CommaInAddress("a,b".to_owned()))
+        );
     }
 
     #[test]
     fn one_site_needs_no_braces() {
-        assert_eq!(format_document("a\nencode gzip\nhandle {\n x\n}\n"), "a [encode gzip; handle {x}]");
+        assert_eq!(
+            format_document("a\nencode gzip\nhandle {\n x\n}\n"),
+            "a [encode gzip; handle {x}]"
+        );
         assert_eq!(format_document("a"), "a []");
     }
 
     #[test]
     fn snippets_and_files_are_put_where_they_are_imported() {
         assert_eq!(
-            format_document("(s) {\n x {args[0]}-{args.1}\n y {args[:]}\n}\na {\n import s 1 2\n z\n}"),
+            format_document(
+                "(s) {\n x {args[0]}-{args.1}\n y {args[:]}\n}\na {\n import s 1 2\n z\n}"
+            ),
             "a [x 1-2; y 1 2; z]"
         );
         assert_eq!(
@@ -347,45 +428,110 @@ mod tests {
             format_document("import sites\na {\n import headers\n}"),
             "b.example [respond 2] | a [header A b; header C d]"
         );
-        assert_eq!(format_document("(s) {\n x\n}\n(t) {\n import s\n y\n}\na {\n import t\n}"), "a [x; y]");
-        assert_eq!(format_document("(s) {\n x {args[1:]}\n}\na {\n import s 1\n}"), "a [x]");
+        assert_eq!(
+            format_document("(s) {\n x\n}\n(t) {\n import s\n y\n}\na {\n import t\n}"),
+            "a [x; y]"
+        );
+        assert_eq!(
+            format_document("(s) {\n x {args[1:]}\n}\na {\n import s 1\n}"),
+            "a [x]"
+        );
     }
 
     #[test]
     fn imported_words_keep_their_source_location() {
         let document = read("(s) {\n x\n}\na {\n import s\n import headers\n}").unwrap();
-        let places: Vec<_> =
-            document.sites[0].directives.iter().map(|one| one.name.place.to_string()).collect();
+        let places: Vec<_> = document.sites[0]
+            .directives
+            .iter()
+            .map(|one| one.name.place.to_string())
+            .collect();
         assert_eq!(places, ["Caddyfile:2:2", "headers:1:1", "headers:2:1"]);
     }
 
     #[test]
     fn syntax_errors_have_their_source_location() {
-        assert_eq!(syntax_error("a {\n x"), (1, 3, SyntaxErrorKind::BlockWithoutEnd));
-        assert_eq!(syntax_error("a {\n}\n}"), (3, 1, SyntaxErrorKind::EndWithoutBlock));
-        assert_eq!(syntax_error("a { x\n}"), (1, 3, SyntaxErrorKind::BeginWithinLine));
-        assert_eq!(syntax_error("a{\n}"), (1, 1, SyntaxErrorKind::BeginWithoutSpace("a{".to_owned())));
+        assert_eq!(
+            syntax_error("a {\n x"),
+            (1, 3, SyntaxErrorKind::BlockWithoutEnd)
+        );
+        assert_eq!(
+            syntax_error("a {\n}\n}"),
+            (3, 1, SyntaxErrorKind::EndWithoutBlock)
+        );
+        assert_eq!(
+            syntax_error("a { x\n}"),
+            (1, 3, SyntaxErrorKind::BeginWithinLine)
+        );
+        assert_eq!(
+            syntax_error("a{\n}"),
+            (1, 1, SyntaxErrorKind::BeginWithoutSpace("a{".to_owned()))
+        );
         assert_eq!(
             syntax_error("a {\n x{\n }\n}"),
             (2, 2, SyntaxErrorKind::BeginWithoutSpace("x{".to_owned()))
         );
-        assert_eq!(syntax_error("a {\n {\n }\n}"), (2, 2, SyntaxErrorKind::BlockOfNothing));
-        assert_eq!(syntax_error("a {\n}\n{\n}"), (3, 1, SyntaxErrorKind::OptionsNotFirst));
-        assert_eq!(syntax_error("a {\n} b {\n}"), (2, 3, SyntaxErrorKind::WordAfterBlock("b".to_owned())));
-        assert_eq!(syntax_error("&(r) {\n}"), (1, 1, SyntaxErrorKind::NamedRoute("r".to_owned())));
-        assert_eq!(syntax_error("() {\n}"), (1, 1, SyntaxErrorKind::SnippetName));
-        assert_eq!(syntax_error("(s) {\n}\n(s) {\n}"), (3, 1, SyntaxErrorKind::SnippetTwice("s".to_owned())));
-        assert_eq!(syntax_error("a\nx\n(s) {\n}"), (3, 1, SyntaxErrorKind::SiteWithoutBraces));
-        assert_eq!(syntax_error("a {\n import\n}"), (2, 2, SyntaxErrorKind::ImportOfNothing));
+        assert_eq!(
+            syntax_error("a {\n {\n }\n}"),
+            (2, 2, SyntaxErrorKind::BlockOfNothing)
+        );
+        assert_eq!(
+            syntax_error("a {\n}\n{\n}"),
+            (3, 1, SyntaxErrorKind::OptionsNotFirst)
+        );
+        assert_eq!(
+            syntax_error("a {\n} b {\n}"),
+            (2, 3, SyntaxErrorKind::WordAfterBlock("b".to_owned()))
+        );
+        assert_eq!(
+            syntax_error("&(r) {\n}"),
+            (1, 1, SyntaxErrorKind::NamedRoute("r".to_owned()))
+        );
+        assert_eq!(
+            syntax_error("() {\n}"),
+            (1, 1, SyntaxErrorKind::SnippetName)
+        );
+        assert_eq!(
+            syntax_error("(s) {\n}\n(s) {\n}"),
+            (3, 1, SyntaxErrorKind::SnippetTwice("s".to_owned()))
+        );
+        assert_eq!(
+            syntax_error("a\nx\n(s) {\n}"),
+            (3, 1, SyntaxErrorKind::SiteWithoutBraces)
+        );
+        assert_eq!(
+            syntax_error("a {\n import\n}"),
+            (2, 2, SyntaxErrorKind::ImportOfNothing)
+        );
         assert_eq!(
             syntax_error("a {\n import no\n}"),
-            (2, 9, SyntaxErrorKind::Import { name: "no".to_owned(), why: "not beside Caddyfile".to_owned() })
+            (
+                2,
+                9,
+                SyntaxErrorKind::Import {
+                    name: "no".to_owned(),
+                    why: "not beside Caddyfile".to_owned()
+                }
+            )
         );
-        assert_eq!(syntax_error("a import s {\n}"), (1, 3, SyntaxErrorKind::ImportOfAddresses));
-        assert_eq!(syntax_error("a {\n (s) {\n }\n}"), (2, 2, SyntaxErrorKind::SitesWithinSite));
+        assert_eq!(
+            syntax_error("a import s {\n}"),
+            (1, 3, SyntaxErrorKind::ImportOfAddresses)
+        );
+        assert_eq!(
+            syntax_error("a {\n (s) {\n }\n}"),
+            (2, 2, SyntaxErrorKind::SitesWithinSite)
+        );
         assert_eq!(
             syntax_error("(s) {\n x {args[1]}\n}\na {\n import s 1\n}"),
-            (2, 4, SyntaxErrorKind::NoSuchArgument { placeholder: "{args[1]}".to_owned(), given: 1 })
+            (
+                2,
+                4,
+                SyntaxErrorKind::NoSuchArgument {
+                    placeholder: "{args[1]}".to_owned(),
+                    given: 1
+                }
+            )
         );
         assert_eq!(
             syntax_error("(s) {\n x {args[y]}\n}\na {\n import s 1\n}"),
@@ -395,7 +541,10 @@ mod tests {
 
     #[test]
     fn import_expansion_is_bounded() {
-        assert_eq!(syntax_error("a {\n import itself\n}").2, SyntaxErrorKind::ImportsTooDeep(32));
+        assert_eq!(
+            syntax_error("a {\n import itself\n}").2,
+            SyntaxErrorKind::ImportsTooDeep(32)
+        );
         assert_eq!(
             syntax_error("(s) {\n import s\n}\na {\n import s\n}").2,
             SyntaxErrorKind::ImportsTooDeep(32)
@@ -405,7 +554,10 @@ mod tests {
             twice += &format!("(s{}) {{\n import s{n}\n import s{n}\n}}\n", n + 1);
         }
         let text = format!("(s0) {{\n x\n}}\n{twice}a {{\n import s20\n}}");
-        assert_eq!(syntax_error(&text).2, SyntaxErrorKind::TooManyWords(100_000));
+        assert_eq!(
+            syntax_error(&text).2,
+            SyntaxErrorKind::TooManyWords(100_000)
+        );
     }
 
     #[test]

@@ -52,7 +52,11 @@ pub(crate) fn characters(
     unset: &mut Vec<UnsetVariable>,
 ) -> Result<Vec<Character>, CaddyfileError> {
     let mut all = Vec::with_capacity(text.len().min(BYTES_MAX));
-    let mut place = SourceLocation { file: Arc::clone(file), line: 1, column: 1 };
+    let mut place = SourceLocation {
+        file: Arc::clone(file),
+        line: 1,
+        column: 1,
+    };
     let mut bytes = text.len();
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
     if bytes > BYTES_MAX {
@@ -61,14 +65,23 @@ pub(crate) fn characters(
     let mut context = Context::Space;
     while let Some(is) = rest.chars().next() {
         if let Some(named) = rest.strip_prefix("{$") {
-            let end = named.find('}').ok_or_else(|| SyntaxErrorKind::VariableWithoutEnd.at(&place))?;
+            let end = named
+                .find('}')
+                .ok_or_else(|| SyntaxErrorKind::VariableWithoutEnd.at(&place))?;
             let value = value(&named[..end], environment).unwrap_or_else(|| {
-                let name: String = named[..end].chars().take(80).flat_map(char::escape_debug).collect();
+                let name: String = named[..end]
+                    .chars()
+                    .take(80)
+                    .flat_map(char::escape_debug)
+                    .collect();
                 if context != Context::Comment
                     && unset.len() < UNSET_MAX
                     && !unset.iter().any(|it| it.name == name)
                 {
-                    unset.push(UnsetVariable { name, place: place.clone() });
+                    unset.push(UnsetVariable {
+                        name,
+                        place: place.clone(),
+                    });
                 }
                 String::new()
             });
@@ -76,12 +89,18 @@ pub(crate) fn characters(
             if bytes > BYTES_MAX {
                 return Err(SyntaxErrorKind::TooLong(BYTES_MAX).at(&place));
             }
-            all.extend(value.chars().map(|is| Character { is, place: place.clone() }));
+            all.extend(value.chars().map(|is| Character {
+                is,
+                place: place.clone(),
+            }));
             let written = &rest[..=2 + end];
             written.chars().for_each(|is| place.pass(is));
             rest = &rest[written.len()..];
         } else {
-            all.push(Character { is, place: place.clone() });
+            all.push(Character {
+                is,
+                place: place.clone(),
+            });
             context = context.after(is);
             place.pass(is);
             rest = &rest[is.len_utf8()..];
@@ -92,9 +111,12 @@ pub(crate) fn characters(
 
 /// Returns the value of a variable, or else its default.
 fn value(named: &str, environment: &dyn SourceEnvironment) -> Option<String> {
-    let (name, default) =
-        named.split_once(':').map_or((named, None), |(name, default)| (name, Some(default)));
-    environment.variable(name).or_else(|| default.map(str::to_owned))
+    let (name, default) = named
+        .split_once(':')
+        .map_or((named, None), |(name, default)| (name, Some(default)));
+    environment
+        .variable(name)
+        .or_else(|| default.map(str::to_owned))
 }
 
 /// The kind of text at a position of a line, as far as the detection of comments needs it.

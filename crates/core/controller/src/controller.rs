@@ -29,8 +29,8 @@ use crate::report::{HealthDigest, NodeReport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, DisabledRules, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing, UpstreamName,
-    WallTime,
+    BootTime, DisabledRules, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing,
+    UpstreamName, WallTime,
 };
 
 /// Makes the cluster's decisions while its node is the leader. It runs on every node and holds no state that
@@ -138,7 +138,8 @@ impl Controller {
     ) -> Vec<ControllerEffect> {
         let mut effects = Vec::new();
         self.sync_with_state(state);
-        self.clock.observe(now, wall, state, self.me, self.leading.is_some());
+        self.clock
+            .observe(now, wall, state, self.me, self.leading.is_some());
         let (own_wall, wall) = (wall, self.clock.time(now, wall));
         let mut affected = EvaluationScope::Nothing;
         for input in inputs {
@@ -157,10 +158,18 @@ impl Controller {
         effects
     }
 
-    fn follow_leadership(&mut self, now: BootTime, input: &Input, effects: &mut Vec<ControllerEffect>) {
+    fn follow_leadership(
+        &mut self,
+        now: BootTime,
+        input: &Input,
+        effects: &mut Vec<ControllerEffect>,
+    ) {
         match input {
             Input::BecameLeader { term } => {
-                assert!(self.leading.is_none_or(|(known, _)| known < *term), "terms only grow");
+                assert!(
+                    self.leading.is_none_or(|(known, _)| known < *term),
+                    "terms only grow"
+                );
                 self.end_leader_term(effects);
                 self.leading = Some((*term, now));
             }
@@ -187,16 +196,26 @@ impl Controller {
         state: &State,
         ip: &FloatingIpName,
     ) -> Option<Explanation> {
-        self.with_view(now, wall, state, |view, leads| explain::explain(view, self.me, leads, ip)).flatten()
+        self.with_view(now, wall, state, |view, leads| {
+            explain::explain(view, self.me, leads, ip)
+        })
+        .flatten()
     }
 
     /// Returns the headline and the faults of the candidates; `None` on a follower.
     pub fn summary(&self, now: BootTime, wall: WallTime, state: &State) -> Option<Summary> {
-        self.with_view(now, wall, state, |view, leads| leads.then(|| headline::summary(view, self.me)))?
+        self.with_view(now, wall, state, |view, leads| {
+            leads.then(|| headline::summary(view, self.me))
+        })?
     }
 
     /// Returns the summary of all reports about providers. Empty on a follower.
-    pub fn provider_digest(&self, now: BootTime, wall: WallTime, state: &State) -> crate::ProviderDigest {
+    pub fn provider_digest(
+        &self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+    ) -> crate::ProviderDigest {
         let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
             return crate::ProviderDigest::default();
         };
@@ -221,7 +240,11 @@ impl Controller {
         request: &MoveRequest,
     ) -> Result<Plan, OperatorRefusal> {
         let plan = self.with_view(now, wall, state, |view, leads| {
-            if leads { plan::plan(view, request) } else { Err(OperatorRefusal::NotLeader) }
+            if leads {
+                plan::plan(view, request)
+            } else {
+                Err(OperatorRefusal::NotLeader)
+            }
         });
         plan.unwrap_or(Err(OperatorRefusal::NoSpec))
     }
@@ -235,7 +258,11 @@ impl Controller {
         timeout: Duration,
     ) -> Option<OperatorRefusal> {
         let refusal = self.with_view(now, wall, state, |view, leads| {
-            if leads { drills::forbidden(view, self.me, timeout) } else { Some(OperatorRefusal::NotLeader) }
+            if leads {
+                drills::forbidden(view, self.me, timeout)
+            } else {
+                Some(OperatorRefusal::NotLeader)
+            }
         });
         refusal.unwrap_or(Some(OperatorRefusal::NoSpec))
     }
@@ -249,14 +276,18 @@ impl Controller {
     pub fn contacts(&self, now: BootTime, wall: WallTime, state: &State) -> Option<Contacts> {
         self.with_view(now, wall, state, |view, leads| {
             let nodes = view.spec.nodes.iter();
-            let contacts = nodes.map(|node| (node.id, view.contact(node.id).map(NodeReport::clone)));
+            let contacts =
+                nodes.map(|node| (node.id, view.contact(node.id).map(NodeReport::clone)));
             leads.then(|| contacts.collect())
         })?
     }
 
     /// Returns the raised alarms. Empty on a follower.
     pub fn alarms(&self) -> Vec<Alarm> {
-        self.leader_term.iter().flat_map(|leader_term| leader_term.alarms.iter().cloned()).collect()
+        self.leader_term
+            .iter()
+            .flat_map(|leader_term| leader_term.alarms.iter().cloned())
+            .collect()
     }
 
     /// Sets the nodes that have a vote in the consensus. Without this, all voters of the specification count.
@@ -271,18 +302,25 @@ impl Controller {
 
     /// Returns the findings for the other nodes. Empty on a follower.
     pub fn health_digest(&self) -> HealthDigest {
-        let Some(leader_term) = &self.leader_term else { return HealthDigest::default() };
+        let Some(leader_term) = &self.leader_term else {
+            return HealthDigest::default();
+        };
         let mut alarms = self.inherited_alarms.clone();
         for alarm in &leader_term.alarms {
             *alarms.entry(alarm.as_str()).or_default() += 1;
         }
-        HealthDigest { unreached: leader_term.unreached.clone(), alarms }
+        HealthDigest {
+            unreached: leader_term.unreached.clone(),
+            alarms,
+        }
     }
 
     /// Returns the reports of the nodes that are heard. Nothing follows from a missing report: see [`Self::contacts`].
     pub fn reports(&self, now: BootTime, wall: WallTime, state: &State) -> Vec<NodeReport> {
-        self.with_view(now, wall, state, |view, _| view.heard_reports().cloned().collect())
-            .unwrap_or_default()
+        self.with_view(now, wall, state, |view, _| {
+            view.heard_reports().cloned().collect()
+        })
+        .unwrap_or_default()
     }
 
     /// The newest probe results for each upstream. Empty on a follower.
@@ -293,7 +331,9 @@ impl Controller {
         state: &State,
     ) -> BTreeMap<UpstreamName, ProbeEvidence> {
         self.with_view(now, wall, state, |view, _| {
-            view.leader_term.opinions.evidence(now, &view.observers(), |node| view.name(node))
+            view.leader_term
+                .opinions
+                .evidence(now, &view.observers(), |node| view.name(node))
         })
         .unwrap_or_default()
     }
@@ -315,11 +355,22 @@ impl Controller {
         let (leader_term, leads) = if let Some(leader_term) = &self.leader_term {
             (leader_term, true)
         } else {
-            nothing =
-                LeaderTerm::new(0, now, LeaseManager::new(now, state.lease_bound(), self.faults.clone()));
+            nothing = LeaderTerm::new(
+                0,
+                now,
+                LeaseManager::new(now, state.lease_bound(), self.faults.clone()),
+            );
             (&nothing, false)
         };
-        let view = View { leader_term, index: &index, state, spec, timing: &timing, now, wall };
+        let view = View {
+            leader_term,
+            index: &index,
+            state,
+            spec,
+            timing: &timing,
+            now,
+            wall,
+        };
         Some(look(&view, leads))
     }
 
@@ -328,11 +379,15 @@ impl Controller {
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.opinions.count_again(changes.verdicts);
         }
-        let Some(spec) = state.spec.as_ref().filter(|_| changes.spec) else { return };
+        let Some(spec) = state.spec.as_ref().filter(|_| changes.spec) else {
+            return;
+        };
         self.timing = spec.timing();
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.lease_manager.extend_wait(state.lease_bound());
-            leader_term.opinions.retain_nodes(|node| self.index.node(spec, node).is_some());
+            leader_term
+                .opinions
+                .retain_nodes(|node| self.index.node(spec, node).is_some());
             leader_term.opinions.count_all_again();
         }
     }
@@ -344,7 +399,8 @@ impl Controller {
             return;
         }
         if let Some((term, elected_at)) = self.leading {
-            let lease_manager = LeaseManager::new(elected_at, state.lease_bound(), self.faults.clone());
+            let lease_manager =
+                LeaseManager::new(elected_at, state.lease_bound(), self.faults.clone());
             self.leader_term = Some(LeaderTerm::new(term, elected_at, lease_manager));
         }
     }
@@ -353,7 +409,9 @@ impl Controller {
     fn end_leader_term(&mut self, effects: &mut Vec<ControllerEffect>) {
         self.refuse_held_requests(effects);
 
-        let Some(mut leader_term) = self.leader_term.take() else { return };
+        let Some(mut leader_term) = self.leader_term.take() else {
+            return;
+        };
         grant(leader_term.lease_manager.end(), &self.timing, effects);
         let waiting = leader_term.waiting_calls();
         effects.extend(waiting.map(|call| ControllerEffect::AnswerOperator {
@@ -394,7 +452,13 @@ impl Controller {
                 EvaluationScope::Everything
             }
             Input::Operator { call, request } => {
-                self.try_request(now, wall, state, HeldRequest::new(now, call, *request), effects);
+                self.try_request(
+                    now,
+                    wall,
+                    state,
+                    HeldRequest::new(now, call, *request),
+                    effects,
+                );
                 EvaluationScope::Nothing
             }
         }
@@ -408,7 +472,9 @@ impl Controller {
         report: NodeReport,
         effects: &mut Vec<ControllerEffect>,
     ) -> EvaluationScope {
-        let Some(leader_term) = &mut self.leader_term else { return EvaluationScope::Nothing };
+        let Some(leader_term) = &mut self.leader_term else {
+            return EvaluationScope::Nothing;
+        };
         let seen: BTreeSet<_> = report.floating_ips.keys().cloned().collect();
         let node = report.node;
         let news = leader_term.take_report(now, &self.timing, report);
@@ -427,18 +493,34 @@ impl Controller {
 
     /// Records since when an owner with a granted lease has been reporting that it does not hold its address.
     fn note_attachment(&mut self, now: BootTime, state: &State, node: NodeId) {
-        let Some(leader_term) = &mut self.leader_term else { return };
-        let owned = state.floating_ips.iter().filter_map(|(ip, entry)| Some((ip, entry.owner.as_ref()?)));
+        let Some(leader_term) = &mut self.leader_term else {
+            return;
+        };
+        let owned = state
+            .floating_ips
+            .iter()
+            .filter_map(|(ip, entry)| Some((ip, entry.owner.as_ref()?)));
         let owned: Vec<_> = owned.filter(|(_, owner)| owner.node == node).collect();
         for (ip, owner) in owned {
-            let Some((_, report)) = leader_term.report(node) else { return };
+            let Some((_, report)) = leader_term.report(node) else {
+                return;
+            };
             let holds = report.floating_ips.get(ip).and_then(|view| view.held) == Some(owner.token);
-            let granted = leader_term.lease_manager.last_grant(ip, owner.token).is_some();
+            let granted = leader_term
+                .lease_manager
+                .last_grant(ip, owner.token)
+                .is_some();
             let same_incarnation = report.incarnation == owner.incarnation;
             if holds || owner.revoked || !granted || !same_incarnation {
                 leader_term.unattached.remove(ip);
-            } else if leader_term.unattached.get(ip).is_none_or(|(token, _)| *token != owner.token) {
-                leader_term.unattached.insert(ip.clone(), (owner.token, now));
+            } else if leader_term
+                .unattached
+                .get(ip)
+                .is_none_or(|(token, _)| *token != owner.token)
+            {
+                leader_term
+                    .unattached
+                    .insert(ip.clone(), (owner.token, now));
             }
         }
     }
@@ -452,15 +534,33 @@ impl Controller {
         seen: &BTreeSet<FloatingIpName>,
     ) {
         let Some(spec) = &state.spec else { return };
-        for ip in spec.floating_ips.iter().filter(|ip| seen.contains(&ip.name)) {
+        for ip in spec
+            .floating_ips
+            .iter()
+            .filter(|ip| seen.contains(&ip.name))
+        {
             let (timing, index) = (&self.timing, &self.index);
-            let Some(leader_term) = &self.leader_term else { return };
-            let view = View { leader_term, index, state, spec, timing, now, wall };
+            let Some(leader_term) = &self.leader_term else {
+                return;
+            };
+            let view = View {
+                leader_term,
+                index,
+                state,
+                spec,
+                timing,
+                now,
+                wall,
+            };
             let timers = difference::timers(&view, ip);
             let needs_announcement = Outside::of(&view, ip).needs_announcement();
-            let Some(leader_term) = &mut self.leader_term else { return };
+            let Some(leader_term) = &mut self.leader_term else {
+                return;
+            };
             leader_term.unreached.remove(&ip.name);
-            leader_term.unreached.extend(needs_announcement.then(|| ip.name.clone()));
+            leader_term
+                .unreached
+                .extend(needs_announcement.then(|| ip.name.clone()));
             match timers {
                 Some(timers) => drop(leader_term.differences.insert(ip.name.clone(), timers)),
                 None => drop(leader_term.differences.remove(&ip.name)),
@@ -478,13 +578,22 @@ impl Controller {
     ) {
         let round = self.next_round();
         let Some(leader_term) = &mut self.leader_term else {
-            let why = if self.leading.is_some() { RenewalRefusal::Busy } else { RenewalRefusal::NotLeader };
-            let answer = RenewalAnswer::Refused { seq: renewal.seq, why };
+            let why = if self.leading.is_some() {
+                RenewalRefusal::Busy
+            } else {
+                RenewalRefusal::NotLeader
+            };
+            let answer = RenewalAnswer::Refused {
+                seq: renewal.seq,
+                why,
+            };
             effects.push(ControllerEffect::AnswerRenewal { call, answer });
             return;
         };
         grant(
-            leader_term.lease_manager.renew(now, &self.timing, state, round, (call, renewal)),
+            leader_term
+                .lease_manager
+                .renew(now, &self.timing, state, round, (call, renewal)),
             &self.timing,
             effects,
         );
@@ -499,10 +608,14 @@ impl Controller {
         effects: &mut Vec<ControllerEffect>,
     ) {
         let next = self.next_round();
-        let Some(leader_term) = &mut self.leader_term else { return };
+        let Some(leader_term) = &mut self.leader_term else {
+            return;
+        };
         leader_term.caught_up |= outcome.is_ok();
         grant(
-            leader_term.lease_manager.round_done(now, &self.timing, state, (round, outcome), next),
+            leader_term
+                .lease_manager
+                .round_done(now, &self.timing, state, (round, outcome), next),
             &self.timing,
             effects,
         );
@@ -510,13 +623,25 @@ impl Controller {
 
     fn give_up_round(&mut self, now: BootTime, effects: &mut Vec<ControllerEffect>) {
         let next = self.next_round();
-        let Some(leader_term) = &mut self.leader_term else { return };
-        grant(leader_term.lease_manager.give_up_round(now, &self.timing, next), &self.timing, effects);
+        let Some(leader_term) = &mut self.leader_term else {
+            return;
+        };
+        grant(
+            leader_term
+                .lease_manager
+                .give_up_round(now, &self.timing, next),
+            &self.timing,
+            effects,
+        );
     }
 
     fn released(&mut self, state: &State, release: &Release) -> EvaluationScope {
-        let Some(leader_term) = &mut self.leader_term else { return EvaluationScope::Nothing };
-        if !state.floating_ips.contains_key(&release.ip) || !leader_term.lease_manager.released(release) {
+        let Some(leader_term) = &mut self.leader_term else {
+            return EvaluationScope::Nothing;
+        };
+        if !state.floating_ips.contains_key(&release.ip)
+            || !leader_term.lease_manager.released(release)
+        {
             return EvaluationScope::Nothing;
         }
         match release.by {
@@ -542,8 +667,13 @@ impl Controller {
 }
 
 fn grant(grant_outcome: GrantOutcome, timing: &Timing, effects: &mut Vec<ControllerEffect>) {
-    let near_failover =
-        grant_outcome.near_failover.into_iter().map(|NearFailover { ip, owner, token, silent_for }| {
+    let near_failover = grant_outcome.near_failover.into_iter().map(
+        |NearFailover {
+             ip,
+             owner,
+             token,
+             silent_for,
+         }| {
             ControllerEffect::Notice(Notice::NearlyMoved {
                 ip,
                 owner,
@@ -551,9 +681,14 @@ fn grant(grant_outcome: GrantOutcome, timing: &Timing, effects: &mut Vec<Control
                 silent_for,
                 lease: timing.lease,
             })
-        });
+        },
+    );
     effects.extend(near_failover);
     let answers = grant_outcome.answers.into_iter();
     effects.extend(answers.map(|(call, answer)| ControllerEffect::AnswerRenewal { call, answer }));
-    effects.extend(grant_outcome.start.map(|round| ControllerEffect::StartRound { round }));
+    effects.extend(
+        grant_outcome
+            .start
+            .map(|round| ControllerEffect::StartRound { round }),
+    );
 }

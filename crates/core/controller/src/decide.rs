@@ -28,8 +28,18 @@ impl Controller {
         affected: &EvaluationScope,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let (Some(spec), Some(_)) = (&state.spec, &self.leader_term) else { return };
-        let mut round = EvaluationPass { controller: self, now, wall, state, spec, effects, wake: None };
+        let (Some(spec), Some(_)) = (&state.spec, &self.leader_term) else {
+            return;
+        };
+        let mut round = EvaluationPass {
+            controller: self,
+            now,
+            wall,
+            state,
+            spec,
+            effects,
+            wake: None,
+        };
         if !matches!(affected, EvaluationScope::Nothing) {
             // The end of an outage enters the log before the end of its move.
             round.outages();
@@ -38,7 +48,10 @@ impl Controller {
             EvaluationScope::Nothing => {}
             EvaluationScope::Addresses(seen) => {
                 for ip in &spec.floating_ips {
-                    let moving = state.floating_ips.get(&ip.name).is_some_and(|ip| ip.operation.is_some());
+                    let moving = state
+                        .floating_ips
+                        .get(&ip.name)
+                        .is_some_and(|ip| ip.operation.is_some());
                     if moving || seen.contains(&ip.name) {
                         round.address(ip);
                         round.routing(ip);
@@ -71,14 +84,25 @@ impl Controller {
     fn note_wake(&mut self, now: BootTime, everything: bool, wake: Option<BootTime>) {
         let freshness = report_freshness(&self.timing);
         let lost_round = 2 * self.timing.lease;
-        let Some(leader_term) = &mut self.leader_term else { return };
+        let Some(leader_term) = &mut self.leader_term else {
+            return;
+        };
         if !everything {
             leader_term.wake = earliest([leader_term.wake, wake, leader_term.next_retry(now)]);
             return;
         }
         // Also wake up when a report goes stale, and in time to abandon a stuck quorum round.
-        let stale = leader_term.reports().map(|(at, _)| at + freshness).filter(|at| *at > now).min();
-        leader_term.wake = earliest([wake, stale, leader_term.next_retry(now), Some(now + lost_round)]);
+        let stale = leader_term
+            .reports()
+            .map(|(at, _)| at + freshness)
+            .filter(|at| *at > now)
+            .min();
+        leader_term.wake = earliest([
+            wake,
+            stale,
+            leader_term.next_retry(now),
+            Some(now + lost_round),
+        ]);
     }
 }
 
@@ -116,13 +140,19 @@ impl EvaluationPass<'_> {
     }
 
     fn propose(&mut self, subject: &Subject, commands: Vec<Command>) -> bool {
-        self.controller.propose_own(self.now, self.wall, subject, commands, self.effects)
+        self.controller
+            .propose_own(self.now, self.wall, subject, commands, self.effects)
     }
 
     /// Advances the running move of an address, or decides whether to begin one.
     fn address(&mut self, ip: &FloatingIpSpec) {
         let subject = Subject::Journal(ip.name.clone());
-        if self.controller.leader_term.as_ref().is_none_or(|leader_term| leader_term.is_busy(&subject)) {
+        if self
+            .controller
+            .leader_term
+            .as_ref()
+            .is_none_or(|leader_term| leader_term.is_busy(&subject))
+        {
             return; // The address is evaluated again when the pending proposal completes.
         }
         let Some(view) = self.view() else { return };
@@ -145,7 +175,12 @@ impl EvaluationPass<'_> {
             return;
         }
         let subject = Subject::Routing(ip.name.clone());
-        let Some(view) = self.view().filter(|view| !view.leader_term.is_busy(&subject)) else { return };
+        let Some(view) = self
+            .view()
+            .filter(|view| !view.leader_term.is_busy(&subject))
+        else {
+            return;
+        };
         let next = provider_calls::next(&view, ip, &self.controller.faults);
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
@@ -155,12 +190,17 @@ impl EvaluationPass<'_> {
 
     /// Decides which server of the managed Redis is the primary.
     fn redis(&mut self) {
-        if self.view().is_some_and(|view| site_health::is_redis_down(&view))
+        if self
+            .view()
+            .is_some_and(|view| site_health::is_redis_down(&view))
             && let Some(leader_term) = &mut self.controller.leader_term
         {
             leader_term.redis_down_at = Some(self.now);
         }
-        let Some(view) = self.view().filter(|view| !view.leader_term.is_busy(&Subject::Redis)) else {
+        let Some(view) = self
+            .view()
+            .filter(|view| !view.leader_term.is_busy(&Subject::Redis))
+        else {
             return;
         };
         let next = redis::next(&view);
@@ -174,7 +214,12 @@ impl EvaluationPass<'_> {
     fn withdrawals(&mut self) {
         let Some(view) = self.view() else { return };
         let due: Vec<_> = withdrawal::due(&view)
-            .map(|(ip, entry)| (Subject::Journal(ip.clone()), withdrawal::next(&view, ip, entry)))
+            .map(|(ip, entry)| {
+                (
+                    Subject::Journal(ip.clone()),
+                    withdrawal::next(&view, ip, entry),
+                )
+            })
             .collect();
         for (subject, next) in due {
             self.wake_at(next.wake);
@@ -198,21 +243,30 @@ impl EvaluationPass<'_> {
                     leader_term.clear_notice(&ip.name);
                 }
             }
-            PlacementDecision::Listen(at) | PlacementDecision::CalledOff(at) => self.wake_at(Some(at)),
+            PlacementDecision::Listen(at) | PlacementDecision::CalledOff(at) => {
+                self.wake_at(Some(at))
+            }
             PlacementDecision::Move(wanted) => {
                 let decision = wanted.decision(ip, owner);
                 if self.spec.policy.observe_only {
                     self.notify_once(ip, format!("{decision:?}"), Notice::WouldHave(decision));
                     return;
                 }
-                let command = self.view().map(|view| wanted.command(&view, ip, owner, Vec::new()));
+                let command = self
+                    .view()
+                    .map(|view| wanted.command(&view, ip, owner, Vec::new()));
                 if command.is_some_and(|command| self.propose(subject, vec![command])) {
-                    self.effects.push(ControllerEffect::Notice(Notice::Decided(decision)));
+                    self.effects
+                        .push(ControllerEffect::Notice(Notice::Decided(decision)));
                 }
             }
             PlacementDecision::Blocked(blocked) => {
-                let notice_key =
-                    format!("{:?} {:?} {:?}", blocked.cause.reason, failing(&blocked.rules), blocked.unfit);
+                let notice_key = format!(
+                    "{:?} {:?} {:?}",
+                    blocked.cause.reason,
+                    failing(&blocked.rules),
+                    blocked.unfit
+                );
                 let notice = Notice::Blocked {
                     ip: ip.name.clone(),
                     reason: blocked.cause.reason,
@@ -240,7 +294,11 @@ impl EvaluationPass<'_> {
     /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all reports.
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
-        let open = view.spec.floating_ips.iter().filter(|ip| view.state.closure(&ip.name).is_none());
+        let open = view
+            .spec
+            .floating_ips
+            .iter()
+            .filter(|ip| view.state.closure(&ip.name).is_none());
         let receivers = open.filter_map(|ip| provider_calls::receiver(&view, ip));
         let observers = view.voting_observers(receivers);
         if let Some(until) = view.awaits(view.serving_nodes()) {
@@ -253,17 +311,30 @@ impl EvaluationPass<'_> {
         let due = {
             let controller = &mut *self.controller;
             let (index, state, spec) = (&controller.index, self.state, self.spec);
-            let Some(leader_term) = &mut controller.leader_term else { return };
+            let Some(leader_term) = &mut controller.leader_term else {
+                return;
+            };
             let known = |upstream: &twinsite_model::UpstreamName| {
                 index.upstream_site(upstream)?;
-                Some(state.verdicts.get(upstream).map_or(Verdict::Unknown, |record| record.health))
+                Some(
+                    state
+                        .verdicts
+                        .get(upstream)
+                        .map_or(Verdict::Unknown, |record| record.health),
+                )
             };
-            let name =
-                |node| index.node(spec, node).map_or_else(|| format!("node {node}"), |n| n.name.to_string());
+            let name = |node| {
+                index
+                    .node(spec, node)
+                    .map_or_else(|| format!("node {node}"), |n| n.name.to_string())
+            };
             leader_term.opinions.due(self.now, &observers, known, name)
         };
         if !due.is_empty() {
-            self.propose(&Subject::Verdicts, vec![Command::SetVerdicts { verdicts: due }]);
+            self.propose(
+                &Subject::Verdicts,
+                vec![Command::SetVerdicts { verdicts: due }],
+            );
         }
     }
 
@@ -271,8 +342,13 @@ impl EvaluationPass<'_> {
     fn maintenance(&mut self) {
         let Some(view) = self.view() else { return };
         let wakes = [pause::wake(&view), drills::wake(&view)];
-        let ends = pause::expiry(&view).into_iter().chain(drills::expiry(&view));
-        let due: Vec<_> = ends.chain(format::upgrade(&view)).chain(longer_leases::expiry(&view)).collect();
+        let ends = pause::expiry(&view)
+            .into_iter()
+            .chain(drills::expiry(&view));
+        let due: Vec<_> = ends
+            .chain(format::upgrade(&view))
+            .chain(longer_leases::expiry(&view))
+            .collect();
         let barrier = view.leader_term.needs_barrier().then(barrier);
         for wake in wakes {
             self.wake_at(wake);
@@ -285,13 +361,18 @@ impl EvaluationPass<'_> {
 
     fn rooms(&mut self) {
         let Some(view) = self.view() else { return };
-        let Some(interval) = rooms::interval(&view) else { return };
+        let Some(interval) = rooms::interval(&view) else {
+            return;
+        };
         let next = view.leader_term.rooms_tended + interval;
         if self.now < next {
             self.wake_at(Some(next));
             return;
         }
-        let commands: Vec<_> = rooms::commands(&view).into_iter().map(|(_, command)| command).collect();
+        let commands: Vec<_> = rooms::commands(&view)
+            .into_iter()
+            .map(|(_, command)| command)
+            .collect();
         if let Some(leader_term) = &mut self.controller.leader_term {
             leader_term.rooms_tended = self.now;
             leader_term.rooms_in_use.clear(); // Rooms in use will be reported again.
@@ -312,7 +393,11 @@ impl EvaluationPass<'_> {
         }
         let delay = alarms::delay(&view);
         let pause = delay / 4;
-        if let Some(evaluated_at) = view.leader_term.alarms_evaluated_at.filter(|at| self.now < *at + pause) {
+        if let Some(evaluated_at) = view
+            .leader_term
+            .alarms_evaluated_at
+            .filter(|at| self.now < *at + pause)
+        {
             self.wake_at(Some(evaluated_at + pause));
             return;
         }
@@ -323,23 +408,39 @@ impl EvaluationPass<'_> {
         conditions.extend(alarms::awaiting_moves(&view));
         if !alarms::hears_majority(&view, self.controller.me) {
             // The others may have another leader, and this node's state may be outdated.
-            conditions.retain(|alarm| !alarm.is_critical() || view.leader_term.alarms.contains(alarm));
+            conditions
+                .retain(|alarm| !alarm.is_critical() || view.leader_term.alarms.contains(alarm));
         }
         let candidates = view
             .spec
             .floating_ips
             .iter()
             .flat_map(|ip| view.spec.candidates(ip).map(move |node| (ip, node.id)));
-        let grades =
-            candidates.map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node))).collect();
-        let (now, inherited) = (self.now, std::mem::take(&mut self.controller.inherited_alarms));
-        let Some(leader_term) = &mut self.controller.leader_term else { return };
+        let grades = candidates
+            .map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node)))
+            .collect();
+        let (now, inherited) = (
+            self.now,
+            std::mem::take(&mut self.controller.inherited_alarms),
+        );
+        let Some(leader_term) = &mut self.controller.leader_term else {
+            return;
+        };
         (leader_term.alarms_evaluated_at, leader_term.grades) = (Some(now), grades);
-        leader_term.pending_alarms.retain(|alarm, _| conditions.contains(alarm));
-        let over: Vec<_> = leader_term.alarms.difference(&conditions).cloned().collect();
+        leader_term
+            .pending_alarms
+            .retain(|alarm, _| conditions.contains(alarm));
+        let over: Vec<_> = leader_term
+            .alarms
+            .difference(&conditions)
+            .cloned()
+            .collect();
         let mut raised = BTreeSet::new();
         for alarm in conditions {
-            let since = *leader_term.pending_alarms.entry(alarm.clone()).or_insert(now);
+            let since = *leader_term
+                .pending_alarms
+                .entry(alarm.clone())
+                .or_insert(now);
             let has_lasted = now >= since + delay || inherited.contains_key(alarm.as_str());
             if has_lasted && leader_term.alarms.insert(alarm.clone()) {
                 raised.insert(alarm);
@@ -347,21 +448,30 @@ impl EvaluationPass<'_> {
         }
         for alarm in over {
             leader_term.alarms.remove(&alarm);
-            self.effects.push(ControllerEffect::Notice(Notice::AlarmCleared(alarm)));
+            self.effects
+                .push(ControllerEffect::Notice(Notice::AlarmCleared(alarm)));
         }
-        self.effects
-            .extend(raised.into_iter().map(|alarm| ControllerEffect::Notice(Notice::AlarmRaised(alarm))));
+        self.effects.extend(
+            raised
+                .into_iter()
+                .map(|alarm| ControllerEffect::Notice(Notice::AlarmRaised(alarm))),
+        );
         self.wake_at(Some(now + pause));
     }
 
     /// Measures the outages, and records them.
     fn outages(&mut self) {
-        let Some(leader_term) = &mut self.controller.leader_term else { return };
+        let Some(leader_term) = &mut self.controller.leader_term else {
+            return;
+        };
         let mut meter = std::mem::take(&mut leader_term.outages);
         let Some(view) = self.view() else { return };
         let next = meter.measure(&view, self.controller.me);
-        let command =
-            view.leader_term.may_propose(self.now, &Subject::Outages).then(|| meter.command()).flatten();
+        let command = view
+            .leader_term
+            .may_propose(self.now, &Subject::Outages)
+            .then(|| meter.command())
+            .flatten();
         if let Some(leader_term) = &mut self.controller.leader_term {
             leader_term.outages = meter;
         }
@@ -374,7 +484,9 @@ impl EvaluationPass<'_> {
     /// Closes and opens second entrances.
     fn entrances(&mut self) {
         let has_any = self.spec.floating_ips.iter().any(|ip| ip.joins.is_some());
-        let Some(view) = self.view().filter(|_| has_any) else { return };
+        let Some(view) = self.view().filter(|_| has_any) else {
+            return;
+        };
         let mut judge = view.leader_term.entrances.clone();
         let commands = judge.judge(&view);
         self.wake_at(Some(judge.next_judgement));
@@ -388,7 +500,12 @@ impl EvaluationPass<'_> {
 
     /// Keeps or undoes the specification that is on trial.
     fn trial(&mut self) {
-        let Some(view) = self.view().filter(|view| view.state.running_trial().is_some()) else { return };
+        let Some(view) = self
+            .view()
+            .filter(|view| view.state.running_trial().is_some())
+        else {
+            return;
+        };
         let mut judge = view.leader_term.trial;
         let command = judge.judge(&view, self.controller.me);
         if let Some(leader_term) = &mut self.controller.leader_term {
@@ -402,14 +519,20 @@ impl EvaluationPass<'_> {
 
     fn leadership(&mut self) {
         let mut planner = std::mem::take(&mut self.controller.transfer_planner);
-        let next = self.view().map_or(Err(None), |view| planner.next(&view, self.controller.me));
+        let next = self
+            .view()
+            .map_or(Err(None), |view| planner.next(&view, self.controller.me));
         self.controller.transfer_planner = planner;
         match next {
             Err(wake) => self.wake_at(wake),
             Ok(transfer) => {
-                let notice = Notice::LeadershipMoves { to: transfer.to, why: transfer.why };
+                let notice = Notice::LeadershipMoves {
+                    to: transfer.to,
+                    why: transfer.why,
+                };
                 self.effects.push(ControllerEffect::Notice(notice));
-                self.effects.push(ControllerEffect::TransferLeadership { to: transfer.to });
+                self.effects
+                    .push(ControllerEffect::TransferLeadership { to: transfer.to });
             }
         }
     }
@@ -419,10 +542,19 @@ impl EvaluationPass<'_> {
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 fn failing(rules: &[crate::moves::rule_result::RuleResult]) -> Vec<twinsite_model::SafetyRule> {
-    rules.iter().filter(|rule| !rule.holds()).map(|rule| rule.rule).collect()
+    rules
+        .iter()
+        .filter(|rule| !rule.holds())
+        .map(|rule| rule.rule)
+        .collect()
 }
 
 /// Returns a no-op command. Once it is applied, the outcome of all earlier proposals is known.
 fn barrier() -> (Subject, Command) {
-    (Subject::Barrier, Command::ExpireRooms { before: WallTime(0) })
+    (
+        Subject::Barrier,
+        Command::ExpireRooms {
+            before: WallTime(0),
+        },
+    )
 }

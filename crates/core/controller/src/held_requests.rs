@@ -21,7 +21,11 @@ pub(crate) struct HeldRequest {
 
 impl HeldRequest {
     pub(crate) fn new(now: BootTime, call: CallId, request: OperatorRequest) -> Self {
-        Self { call, request, deadline: now + HOLD_MAX }
+        Self {
+            call,
+            request,
+            deadline: now + HOLD_MAX,
+        }
     }
 }
 
@@ -37,9 +41,14 @@ impl Controller {
     ) {
         match self.operator(now, wall, state, held.call, &held.request, effects) {
             Ok(()) => {}
-            Err(OperatorRefusal::LeaderYoung) if now < held.deadline => self.held_requests.push(held),
+            Err(OperatorRefusal::LeaderYoung) if now < held.deadline => {
+                self.held_requests.push(held)
+            }
             Err(refusal) => {
-                effects.push(ControllerEffect::AnswerOperator { call: held.call, answer: Err(refusal) });
+                effects.push(ControllerEffect::AnswerOperator {
+                    call: held.call,
+                    answer: Err(refusal),
+                });
             }
         }
     }
@@ -60,7 +69,10 @@ impl Controller {
     /// Sends the callers to the next leader. Their requests have certainly had no effect.
     pub(crate) fn refuse_held_requests(&mut self, effects: &mut Vec<ControllerEffect>) {
         for HeldRequest { call, .. } in self.held_requests.drain(..) {
-            effects.push(ControllerEffect::AnswerOperator { call, answer: Err(OperatorRefusal::NotLeader) });
+            effects.push(ControllerEffect::AnswerOperator {
+                call,
+                answer: Err(OperatorRefusal::NotLeader),
+            });
         }
     }
 }

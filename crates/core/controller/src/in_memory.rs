@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    ApplyResult, BootTime, ClusterSpec, Command, Event, FloatingIpName, Format, Incarnation, NodeId,
-    Operation, Owner, Proposal, ProviderCallId, ProviderCallOutcome, State, Step, WallTime,
+    ApplyResult, BootTime, ClusterSpec, Command, Event, FloatingIpName, Format, Incarnation,
+    NodeId, Operation, Owner, Proposal, ProviderCallId, ProviderCallOutcome, State, Step, WallTime,
 };
 
 /// The replicated state and the leader's controller. The caller supplies time and reports.
@@ -36,12 +36,25 @@ impl InMemoryCluster {
     /// Creates a cluster without a leader. The first incarnation of a node is 100 times its position in the specification.
     pub fn new(spec: ClusterSpec, wall: WallTime) -> Self {
         let leader = Controller::new(NodeId(1));
-        let mut cluster = Self { state: State::default(), leader, term: 0, index: 0, sequence: 0 };
+        let mut cluster = Self {
+            state: State::default(),
+            leader,
+            term: 0,
+            index: 0,
+            sequence: 0,
+        };
         let spec = Arc::new(spec);
-        cluster.commit(&Proposal::by_controller(wall, Command::ApplySpec { spec: Arc::clone(&spec) }));
+        cluster.commit(&Proposal::by_controller(
+            wall,
+            Command::ApplySpec {
+                spec: Arc::clone(&spec),
+            },
+        ));
         for (position, node) in (1..).zip(&spec.nodes) {
-            cluster
-                .commit(&Proposal::by_controller(wall, start_command(node.id, Incarnation(100 * position))));
+            cluster.commit(&Proposal::by_controller(
+                wall,
+                start_command(node.id, Incarnation(100 * position)),
+            ));
         }
         cluster
     }
@@ -76,18 +89,28 @@ impl InMemoryCluster {
             // All commands of one step enter the log before the controller gets the first result.
             for effect in effects {
                 match effect {
-                    ControllerEffect::Propose { ticket, proposal, .. } => {
+                    ControllerEffect::Propose {
+                        ticket, proposal, ..
+                    } => {
                         let applied = self.commit(&proposal);
                         outputs.push(Output::Commit(proposal.command, applied.events.clone()));
-                        inputs.push_back(Input::ProposalDone { ticket, outcome: Ok(applied) });
+                        inputs.push_back(Input::ProposalDone {
+                            ticket,
+                            outcome: Ok(applied),
+                        });
                     }
                     ControllerEffect::StartRound { round } => {
-                        inputs.push_back(Input::RoundDone { round, outcome: Ok(()) });
+                        inputs.push_back(Input::RoundDone {
+                            round,
+                            outcome: Ok(()),
+                        });
                     }
                     effect => outputs.push(Output::Effect(effect)),
                 }
             }
-            let Some(input) = inputs.pop_front() else { return outputs };
+            let Some(input) = inputs.pop_front() else {
+                return outputs;
+            };
             effects = self.decide(now, wall, input);
         }
     }
@@ -109,24 +132,46 @@ impl InMemoryCluster {
 
     /// An owner's next renewal.
     pub fn renewal(&mut self, ip: &FloatingIpName, owner: &Owner) -> Input {
-        let (Owner { node, incarnation, token, .. }, seq) = (owner.clone(), self.next_number());
+        let (
+            Owner {
+                node,
+                incarnation,
+                token,
+                ..
+            },
+            seq,
+        ) = (owner.clone(), self.next_number());
         Input::Renew {
             call: CallId(seq),
-            renewal: Renewal { ip: ip.clone(), node, incarnation, token, seq, holding: true },
+            renewal: Renewal {
+                ip: ip.clone(),
+                node,
+                incarnation,
+                token,
+                seq,
+                holding: true,
+            },
         }
     }
 
     /// Returns the report of a node that has applied the whole log, holds its addresses, and drains them immediately.
     pub fn basic_report(&mut self, node: NodeId) -> NodeReport {
-        let incarnation = self.state.nodes.get(&node).map_or(Incarnation(0), |recorded| recorded.incarnation);
+        let incarnation = self
+            .state
+            .nodes
+            .get(&node)
+            .map_or(Incarnation(0), |recorded| recorded.incarnation);
         let mut report = NodeReport::empty(node, incarnation, self.next_number());
         report.applied = self.state.revision;
         for (ip, entry) in &self.state.floating_ips {
             if let Some(owner) = entry.owner.as_ref().filter(|owner| owner.node == node) {
-                let is_draining = entry.operation.as_ref().and_then(Operation::current) == Some(Step::Drain);
+                let is_draining =
+                    entry.operation.as_ref().and_then(Operation::current) == Some(Step::Drain);
                 let view = report.floating_ips.entry(ip.clone()).or_default();
-                (view.held, view.drained) =
-                    ((!owner.revoked).then_some(owner.token), is_draining.then_some(owner.token));
+                (view.held, view.drained) = (
+                    (!owner.revoked).then_some(owner.token),
+                    is_draining.then_some(owner.token),
+                );
             }
         }
         report
@@ -145,8 +190,19 @@ pub fn start_command(node: NodeId, incarnation: Incarnation) -> Command {
 
 /// The release of an owner's token.
 pub fn release(ip: &FloatingIpName, owner: &Owner, by: ReleaseSource) -> Input {
-    let Owner { node, incarnation, token, .. } = *owner;
-    Input::Released(Release { ip: ip.clone(), node, incarnation, token, by })
+    let Owner {
+        node,
+        incarnation,
+        token,
+        ..
+    } = *owner;
+    Input::Released(Release {
+        ip: ip.clone(),
+        node,
+        incarnation,
+        token,
+        by,
+    })
 }
 
 /// The outcome of each node's last provider call for one address.
@@ -162,8 +218,15 @@ impl ProviderCalls {
         outcome: ProviderCallOutcome,
     ) -> Option<NodeId> {
         let last = self.0.get(&node).map(|(id, _)| *id);
-        let call = entry.call.as_ref().filter(|call| call.by == node && last < Some(call.id))?;
-        let outcome = if call.recalled { ProviderCallOutcome::NotMade } else { outcome };
+        let call = entry
+            .call
+            .as_ref()
+            .filter(|call| call.by == node && last < Some(call.id))?;
+        let outcome = if call.recalled {
+            ProviderCallOutcome::NotMade
+        } else {
+            outcome
+        };
         self.0.insert(node, (call.id, outcome));
         (outcome == ProviderCallOutcome::Accepted).then_some(call.to)
     }
@@ -178,8 +241,14 @@ impl ProviderCalls {
         view: &mut FloatingIpView,
     ) {
         let after = ProviderCallId(entry.last_call.0 - u64::from(entry.call.is_some()));
-        view.routing =
-            Some(RoutingView { to, busy, after, by: node, age: Duration::ZERO, lifetime: Duration::MAX });
+        view.routing = Some(RoutingView {
+            to,
+            busy,
+            after,
+            by: node,
+            age: Duration::ZERO,
+            lifetime: Duration::MAX,
+        });
         view.call = self.0.get(&node).copied();
         view.provider = Some(ProviderView::Able);
     }

@@ -56,11 +56,17 @@ pub enum Input {
         renewal: Renewal,
     },
     /// A quorum round ended. On success, the accompanying `state` is applied at least up to its read index.
-    RoundDone { round: RoundId, outcome: Result<(), QuorumRoundError> },
+    RoundDone {
+        round: RoundId,
+        outcome: Result<(), QuorumRoundError>,
+    },
     /// An owner or its guardian has released a token permanently.
     Released(Release),
     /// A proposal has completed. If it was applied, the accompanying `state` includes it.
-    ProposalDone { ticket: ProposalId, outcome: Result<ApplyResult, ProposalFailure> },
+    ProposalDone {
+        ticket: ProposalId,
+        outcome: Result<ApplyResult, ProposalFailure>,
+    },
     /// An operator request.
     Operator {
         /// ID for the response.

@@ -8,7 +8,8 @@ use messages::{Release, ReleaseSource, Renewal, RenewalRefusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Owner, Profile, Timing, Token,
+    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Owner, Profile,
+    Timing, Token,
 };
 
 /// Number of floating IPs from which their renewals are aligned.
@@ -106,7 +107,10 @@ enum Phase {
     Idle,
     /// This node is the committed owner, but has no valid lease. The flag is set if resources of an
     /// earlier lease may remain.
-    Acquiring { token: Token, may_have_resources: bool },
+    Acquiring {
+        token: Token,
+        may_have_resources: bool,
+    },
     /// This node holds a lease until `until`.
     Holding { token: Token, until: BootTime },
     /// The final stop is in progress. No more renewals are sent.
@@ -184,16 +188,20 @@ impl LeaseClient {
     pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {
         let mut out = Vec::new();
         // Check for expiry before handling any input.
-        let ignores =
-            self.faults.has(DisabledRule::IgnoreSuspend) && !matches!(input, LeaseClientInput::Tick);
+        let ignores = self.faults.has(DisabledRule::IgnoreSuspend)
+            && !matches!(input, LeaseClientInput::Tick);
         if !ignores {
             self.expire(now, &mut out);
         }
         self.measure_lapse(now, &input);
         match input {
             LeaseClientInput::State { owner } => self.state(owner.as_ref(), &mut out),
-            LeaseClientInput::Granted { token, seq, lease } => self.granted(now, token, seq, lease, &mut out),
-            LeaseClientInput::Refused { token, seq, why } => self.refused(token, seq, why, &mut out),
+            LeaseClientInput::Granted { token, seq, lease } => {
+                self.granted(now, token, seq, lease, &mut out)
+            }
+            LeaseClientInput::Refused { token, seq, why } => {
+                self.refused(token, seq, why, &mut out)
+            }
             LeaseClientInput::Suspended { gap } => self.suspended(now, gap, &mut out),
             LeaseClientInput::Stopped { token, number } => self.stopped(token, number),
             LeaseClientInput::Release => self.end(&mut out),
@@ -211,8 +219,13 @@ impl LeaseClient {
     /// Measures a stall that has cost the lease. It ends with the first news from the cluster.
     fn measure_lapse(&mut self, now: BootTime, input: &LeaseClientInput) {
         use LeaseClientInput::{NewLeader, Refused, State};
-        if matches!((self.phase, input), (Phase::Acquiring { .. }, NewLeader | Refused { .. } | State { .. }))
-            && let Some(due) = self.due.take()
+        if matches!(
+            (self.phase, input),
+            (
+                Phase::Acquiring { .. },
+                NewLeader | Refused { .. } | State { .. }
+            )
+        ) && let Some(due) = self.due.take()
         {
             // An outage that no profile would bridge tells no profile from another.
             let longest = Timing::of(Profile::Wan).renewal_delay_max();
@@ -225,7 +238,10 @@ impl LeaseClient {
             && now >= until
         {
             // This node may still own the token, so a new grant may follow.
-            self.phase = Phase::Acquiring { token, may_have_resources: true };
+            self.phase = Phase::Acquiring {
+                token,
+                may_have_resources: true,
+            };
             self.stop(token, LeaseStopReason::Involuntary, out);
         }
     }
@@ -258,7 +274,10 @@ impl LeaseClient {
                 self.phase = if self.ended.is_some_and(|ended| owner.token <= ended) {
                     Phase::Released { token: owner.token }
                 } else {
-                    Phase::Acquiring { token: owner.token, may_have_resources: false }
+                    Phase::Acquiring {
+                        token: owner.token,
+                        may_have_resources: false,
+                    }
                 };
                 if owner.revoked || self.shutting_down {
                     self.end(out);
@@ -275,7 +294,10 @@ impl LeaseClient {
     /// Stops immediately because there is a new owner. Resources under the former token must not remain.
     fn stop_immediately(&mut self, out: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, .. }
-        | Phase::Acquiring { token, may_have_resources: true }
+        | Phase::Acquiring {
+            token,
+            may_have_resources: true,
+        }
         | Phase::Ending { token } = self.phase
         {
             self.stop(token, LeaseStopReason::Involuntary, out);
@@ -285,12 +307,18 @@ impl LeaseClient {
 
     fn stop(&mut self, token: Token, why: LeaseStopReason, out: &mut Vec<LeaseClientAction>) {
         self.stops += 1;
-        out.push(LeaseClientAction::Stop { token, number: self.stops, why });
+        out.push(LeaseClientAction::Stop {
+            token,
+            number: self.stops,
+            why,
+        });
     }
 
     /// Gives up the token permanently: first stops serving, then releases it.
     fn end(&mut self, out: &mut Vec<LeaseClientAction>) {
-        let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else { return };
+        let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else {
+            return;
+        };
         // Stop even if the address was never held, so that `Released` always rests on an observation.
         self.stop(token, LeaseStopReason::Planned, out);
         self.ended = self.ended.max(Some(token));
@@ -312,25 +340,42 @@ impl LeaseClient {
         out: &mut Vec<LeaseClientAction>,
     ) {
         // Ignore responses that are duplicates, or belong to a former token or a dropped renewal.
-        let Some(sent) = self.sent.remove(&seq) else { return };
-        let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else { return };
+        let Some(sent) = self.sent.remove(&seq) else {
+            return;
+        };
+        let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else {
+            return;
+        };
         if token != granted {
             return;
         }
-        let from = if self.faults.has(DisabledRule::LeaseFromReceipt) { now } else { sent };
+        let from = if self.faults.has(DisabledRule::LeaseFromReceipt) {
+            now
+        } else {
+            sent
+        };
         let until = from + lease;
         let later = match self.phase {
             Phase::Holding { until: current, .. } => until > current,
             _ => true,
         };
         if later && now < until {
-            self.renewal_delay = self.due.replace(sent + self.timing.renew).map(|due| now.since(due));
+            self.renewal_delay = self
+                .due
+                .replace(sent + self.timing.renew)
+                .map(|due| now.since(due));
             self.phase = Phase::Holding { token, until };
             out.push(LeaseClientAction::Hold { token, until });
         }
     }
 
-    fn refused(&mut self, refused: Token, seq: u64, why: RenewalRefusal, out: &mut Vec<LeaseClientAction>) {
+    fn refused(
+        &mut self,
+        refused: Token,
+        seq: u64,
+        why: RenewalRefusal,
+        out: &mut Vec<LeaseClientAction>,
+    ) {
         if self.sent.remove(&seq).is_none() || self.token() != Some(refused) {
             return;
         }
@@ -371,7 +416,10 @@ impl LeaseClient {
                 self.last_sent = None;
             }
             Phase::Acquiring { token, .. } if token == gone => {
-                self.phase = Phase::Acquiring { token, may_have_resources: false };
+                self.phase = Phase::Acquiring {
+                    token,
+                    may_have_resources: false,
+                };
             }
             _ => {}
         }
@@ -414,11 +462,22 @@ impl LeaseClient {
 
     /// Returns the time of the next renewal or release. Alignment only makes it earlier.
     fn next_send(&self) -> BootTime {
-        let Some(sent) = self.last_sent else { return BootTime::default() };
+        let Some(sent) = self.last_sent else {
+            return BootTime::default();
+        };
         let is_aligned = self.is_aligned && matches!(self.phase, Phase::Holding { .. });
-        let offset = sent.0.as_nanos().checked_rem(self.timing.renew.as_nanos()).filter(|_| is_aligned);
-        let offset = offset.and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or_default();
-        sent + self.timing.renew.saturating_sub(Duration::from_nanos(offset))
+        let offset = sent
+            .0
+            .as_nanos()
+            .checked_rem(self.timing.renew.as_nanos())
+            .filter(|_| is_aligned);
+        let offset = offset
+            .and_then(|nanos| u64::try_from(nanos).ok())
+            .unwrap_or_default();
+        sent + self
+            .timing
+            .renew
+            .saturating_sub(Duration::from_nanos(offset))
     }
 
     /// Returns the deadline for the next [`LeaseClientInput::Tick`].
@@ -507,16 +566,43 @@ mod tests {
     fn a_release_is_sent_only_after_the_stop_completes() {
         let (mut holder, token) = (holder(), Token::new(1, 1));
         let actions = holder.step(at(1_000), mine(1));
-        assert!(matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == 1));
+        assert!(
+            matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == 1)
+        );
         let lease = Duration::from_millis(320);
-        holder.step(at(1_001), LeaseClientInput::Granted { token, seq: 1, lease });
+        holder.step(
+            at(1_001),
+            LeaseClientInput::Granted {
+                token,
+                seq: 1,
+                lease,
+            },
+        );
         let out = holder.step(at(1_002), LeaseClientInput::Release);
-        let stop = LeaseClientAction::Stop { token, number: 1, why: LeaseStopReason::Planned };
-        assert_eq!(out, [stop], "no release is reported before the address is gone");
-        assert_eq!(holder.step(at(1_003), LeaseClientInput::Release), [], "once");
-        assert_eq!(holder.step(at(1_003), mine(1)), [], "the same token is not taken again");
+        let stop = LeaseClientAction::Stop {
+            token,
+            number: 1,
+            why: LeaseStopReason::Planned,
+        };
+        assert_eq!(
+            out,
+            [stop],
+            "no release is reported before the address is gone"
+        );
+        assert_eq!(
+            holder.step(at(1_003), LeaseClientInput::Release),
+            [],
+            "once"
+        );
+        assert_eq!(
+            holder.step(at(1_003), mine(1)),
+            [],
+            "the same token is not taken again"
+        );
         let out = holder.step(at(1_004), LeaseClientInput::Stopped { token, number: 1 });
-        assert!(matches!(&out[..], [LeaseClientAction::SendReleased(release)] if release.token == token));
+        assert!(
+            matches!(&out[..], [LeaseClientAction::SendReleased(release)] if release.token == token)
+        );
 
         let out = holder.step(at(1_005), mine(2));
         assert!(

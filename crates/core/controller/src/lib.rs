@@ -31,7 +31,9 @@ pub use feedback::plan::{MovePlanStep, Plan, keeps_connections};
 pub use feedback::prediction::Prediction;
 pub use feedback::problems::{Cause, Problem, Repair};
 pub use feedback::wording;
-pub use input::{CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId};
+pub use input::{
+    CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId,
+};
 pub use lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 pub use lease::{LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason};
 pub use moves::difference::ATTEMPT;
@@ -39,7 +41,8 @@ pub use moves::rule_result::RuleResult;
 pub use operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 pub use report::CertificateView;
 pub use report::{
-    AnnouncedView, EndpointView, FaultKind, FloatingIpView, HealthDigest, LoadView, MediaView, NodeFaults,
-    NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView, ProviderDigest, ProviderView,
-    QuorumGap, RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView, VoteChanges,
+    AnnouncedView, EndpointView, FaultKind, FloatingIpView, HealthDigest, LoadView, MediaView,
+    NodeFaults, NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView,
+    ProviderDigest, ProviderView, QuorumGap, RedisRole, RedisServerView, RedisView, RoutingView,
+    StoreView, UpstreamView, VoteChanges,
 };

@@ -4,8 +4,8 @@ use crate::moves::rule_result::RuleResult;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    CertificateSerial, Command, FloatingIpName, Incarnation, MoveRequest, NodeId, OperationId, Precondition,
-    Refusal, RequestId, Revision, SiteName, UpstreamName,
+    CertificateSerial, Command, FloatingIpName, Incarnation, MoveRequest, NodeId, OperationId,
+    Precondition, Refusal, RequestId, Revision, SiteName, UpstreamName,
 };
 
 /// An operator's request with its metadata.
@@ -165,7 +165,9 @@ pub enum OperatorRefusal {
         Vec<RuleResult>,
     ),
     /// Forced moves only follow a forced recovery: the owner's token must be of an older generation.
-    #[error("the owner's token belongs to the current generation: use failover instead of a forced move")]
+    #[error(
+        "the owner's token belongs to the current generation: use failover instead of a forced move"
+    )]
     NotRecovered,
     /// A node that was attested to be powered off is still reporting.
     #[error("node {0} is still reporting, so it is not switched off")]
@@ -236,7 +238,8 @@ impl OperatorRefusal {
             | Self::AlreadyOwner(node)
             | Self::OwnerNotHeard(node)
             | Self::AttestedNodeHeard(node) => {
-                self.to_string().replacen(&format!("node {node}"), &state.node_name(*node), 1)
+                self.to_string()
+                    .replacen(&format!("node {node}"), &state.node_name(*node), 1)
             }
             Self::Refused(refusal) => refusal.with_names(|node| state.node_name(node)),
             _ => self.to_string(),
@@ -278,7 +281,11 @@ impl OperatorRefusal {
 }
 
 fn list_or_none(names: &[String]) -> String {
-    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        names.join(", ")
+    }
 }
 
 fn failing(results: &[RuleResult]) -> String {

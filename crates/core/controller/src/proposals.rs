@@ -9,8 +9,8 @@ use crate::moves::{journal, manual_moves};
 use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::{quorum_guard, redis};
 use twinsite_model::{
-    ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason, Refusal,
-    State, WallTime, apply,
+    ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason,
+    Refusal, State, WallTime, apply,
 };
 
 impl Controller {
@@ -24,7 +24,10 @@ impl Controller {
         commands: Vec<Command>,
         effects: &mut Vec<ControllerEffect>,
     ) -> bool {
-        let may = self.leader_term.as_ref().is_some_and(|leader_term| leader_term.may_propose(now, subject));
+        let may = self
+            .leader_term
+            .as_ref()
+            .is_some_and(|leader_term| leader_term.may_propose(now, subject));
         if !may || (self.clock.is_correcting() && *subject != Subject::Clock) {
             return false;
         }
@@ -38,15 +41,26 @@ impl Controller {
                 Command::BeginOperation { kind: OperationKind::Failover, reason, .. }
                     if *reason != Reason::OwnerStopped
             );
-            let pending = PendingProposal { revokes, fails_over, ..PendingProposal::own(subject.clone()) };
+            let pending = PendingProposal {
+                revokes,
+                fails_over,
+                ..PendingProposal::own(subject.clone())
+            };
             self.submit(pending, Proposal::by_controller(wall, command), effects);
         }
         true
     }
 
-    fn submit(&mut self, pending: PendingProposal, proposal: Proposal, effects: &mut Vec<ControllerEffect>) {
+    fn submit(
+        &mut self,
+        pending: PendingProposal,
+        proposal: Proposal,
+        effects: &mut Vec<ControllerEffect>,
+    ) {
         let ticket = self.next_proposal_id();
-        let Some(leader_term) = &mut self.leader_term else { return };
+        let Some(leader_term) = &mut self.leader_term else {
+            return;
+        };
         leader_term.add_proposal(ticket, pending);
         effects.push(ControllerEffect::Propose {
             ticket,
@@ -64,12 +78,18 @@ impl Controller {
         effects: &mut Vec<ControllerEffect>,
     ) {
         let next = ProposalId(self.tickets + 1);
-        let Some(leader_term) = &mut self.leader_term else { return };
-        let Some(pending) = leader_term.remove_proposal(ticket) else { return };
+        let Some(leader_term) = &mut self.leader_term else {
+            return;
+        };
+        let Some(pending) = leader_term.remove_proposal(ticket) else {
+            return;
+        };
         let done = matches!(&outcome, Ok(ApplyResult { result: Ok(_), .. }));
         if let Ok(applied) = &outcome {
             leader_term.conclusive(ticket);
-            if let (Ok(apply::Effect::Began(operation)), Some(ip)) = (&applied.result, &pending.attests) {
+            if let (Ok(apply::Effect::Began(operation)), Some(ip)) =
+                (&applied.result, &pending.attests)
+            {
                 leader_term.attested.insert(ip.clone(), *operation);
             }
         }
@@ -97,7 +117,10 @@ impl Controller {
             }
         }
         if let Some(call) = pending.call {
-            effects.push(ControllerEffect::AnswerOperator { call, answer: answer(outcome) });
+            effects.push(ControllerEffect::AnswerOperator {
+                call,
+                answer: answer(outcome),
+            });
         }
     }
 
@@ -111,10 +134,22 @@ impl Controller {
         node: NodeId,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else { return };
+        let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
+            return;
+        };
         let (timing, index) = (&self.timing, &self.index);
-        let view = View { leader_term, index, state, spec, timing, now, wall };
-        let Some((_, report)) = leader_term.report(node) else { return };
+        let view = View {
+            leader_term,
+            index,
+            state,
+            spec,
+            timing,
+            now,
+            wall,
+        };
+        let Some((_, report)) = leader_term.report(node) else {
+            return;
+        };
         for (subject, command) in records::from_report(&view, report) {
             self.propose_own(now, wall, &subject, vec![command], effects);
         }
@@ -132,7 +167,10 @@ impl Controller {
     ) -> Result<(), OperatorRefusal> {
         match self.prepare(now, wall, state, call, request)? {
             PreparedRequest::Known(answer) => {
-                effects.push(ControllerEffect::AnswerOperator { call, answer: Ok(answer) });
+                effects.push(ControllerEffect::AnswerOperator {
+                    call,
+                    answer: Ok(answer),
+                });
             }
             PreparedRequest::Propose(pending, proposal) => {
                 if let (OperatorAction::Move(wanted), Some(leader_term)) =
@@ -155,9 +193,14 @@ impl Controller {
         request: &OperatorRequest,
     ) -> Result<(), OperatorRefusal> {
         let wall = self.clock.time(now, wall);
-        if let PreparedRequest::Propose(_, proposal) = self.prepare(now, wall, state, CallId(0), request)? {
+        if let PreparedRequest::Propose(_, proposal) =
+            self.prepare(now, wall, state, CallId(0), request)?
+        {
             // A copy of the state applies the command, because separate checks could diverge from the state machine.
-            state.clone().apply(state.revision.0 + 1, &proposal).result?;
+            state
+                .clone()
+                .apply(state.revision.0 + 1, &proposal)
+                .result?;
         }
         Ok(())
     }
@@ -176,13 +219,22 @@ impl Controller {
         let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
             return Err(OperatorRefusal::NoSpec);
         };
-        if let Some(revision) = request.request.as_ref().map_or(Ok(None), |id| state.earlier_call(id))? {
-            return Ok(PreparedRequest::Known(OperatorAnswer::Repeated { revision }));
+        if let Some(revision) = request
+            .request
+            .as_ref()
+            .map_or(Ok(None), |id| state.earlier_call(id))?
+        {
+            return Ok(PreparedRequest::Known(OperatorAnswer::Repeated {
+                revision,
+            }));
         }
         if self.clock.is_correcting() {
             return Err(OperatorRefusal::NotDone);
         }
-        let pending = PendingProposal { call: Some(call), ..PendingProposal::own(Subject::Request(call)) };
+        let pending = PendingProposal {
+            call: Some(call),
+            ..PendingProposal::own(Subject::Request(call))
+        };
         let propose = |pending, command| {
             Ok(PreparedRequest::Propose(
                 Box::new(pending),
@@ -190,7 +242,15 @@ impl Controller {
             ))
         };
         let plain = |command| propose(pending.clone(), command);
-        let view = View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
+        let view = View {
+            leader_term,
+            index: &self.index,
+            state,
+            spec,
+            timing: &self.timing,
+            now,
+            wall,
+        };
         match &request.action {
             OperatorAction::Propose(command) => plain(command.clone()),
             OperatorAction::Move(wanted) => {
@@ -210,18 +270,37 @@ impl Controller {
                 let entry = entry.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(ip.clone()))?;
                 let running = entry.operation.as_ref();
                 let running = running.ok_or_else(|| OperatorRefusal::NoOperation(ip.clone()))?;
-                let command =
-                    Command::AbortOperation { ip: ip.clone(), operation: running.id, detail: detail.clone() };
-                let pending = PendingProposal { calls_off: Some(ip.clone()), ..pending };
+                let command = Command::AbortOperation {
+                    ip: ip.clone(),
+                    operation: running.id,
+                    detail: detail.clone(),
+                };
+                let pending = PendingProposal {
+                    calls_off: Some(ip.clone()),
+                    ..pending
+                };
                 propose(pending, command)
             }
             OperatorAction::Pause { duration, reason } => {
-                let until = wall.max(state.wall).plus(duration.unwrap_or(spec.policy.pause_default.0));
-                plain(Command::Pause { until, reason: reason.clone() })
+                let until = wall
+                    .max(state.wall)
+                    .plus(duration.unwrap_or(spec.policy.pause_default.0));
+                plain(Command::Pause {
+                    until,
+                    reason: reason.clone(),
+                })
             }
-            OperatorAction::SetDrain { upstream, draining, timeout } => {
+            OperatorAction::SetDrain {
+                upstream,
+                draining,
+                timeout,
+            } => {
                 let deadline = timeout.map(|timeout| wall.max(state.wall).plus(timeout));
-                plain(Command::SetDrain { upstream: upstream.clone(), draining: *draining, deadline })
+                plain(Command::SetDrain {
+                    upstream: upstream.clone(),
+                    draining: *draining,
+                    deadline,
+                })
             }
             OperatorAction::PutNode(node) => match apply::id_in_use(spec, node) {
                 Some(refusal) => Err(refusal.into()),
@@ -231,19 +310,38 @@ impl Controller {
                 quorum_guard::check_removal(&view, self.me, *node)?;
                 plain(Command::RetireNode { node: *node })
             }
-            OperatorAction::WithdrawCertificate { serial, reason, is_used_by_leader } => {
+            OperatorAction::WithdrawCertificate {
+                serial,
+                reason,
+                is_used_by_leader,
+            } => {
                 quorum_guard::check_withdrawal(&view, self.me, serial, *is_used_by_leader)?;
-                plain(Command::WithdrawCertificate { serial: serial.clone(), reason: reason.clone() })
+                plain(Command::WithdrawCertificate {
+                    serial: serial.clone(),
+                    reason: reason.clone(),
+                })
             }
             OperatorAction::AwaitReports => match view.awaits(&spec.nodes) {
                 Some(_) => Err(OperatorRefusal::LeaderYoung),
-                None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged { revision: state.revision })),
+                None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged {
+                    revision: state.revision,
+                })),
             },
-            OperatorAction::SwitchRedis { to, why } => match redis::switch_command(&view, *to, why)? {
-                Some(command) => plain(Command::Redis(command)),
-                None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged { revision: state.revision })),
-            },
-            OperatorAction::BeginDrill { name, person, runner, incarnation, timeout } => {
+            OperatorAction::SwitchRedis { to, why } => {
+                match redis::switch_command(&view, *to, why)? {
+                    Some(command) => plain(Command::Redis(command)),
+                    None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged {
+                        revision: state.revision,
+                    })),
+                }
+            }
+            OperatorAction::BeginDrill {
+                name,
+                person,
+                runner,
+                incarnation,
+                timeout,
+            } => {
                 if let Some(refusal) = drills::forbidden(&view, self.me, *timeout) {
                     return Err(refusal);
                 }
@@ -279,16 +377,26 @@ fn proposal(
     let proposal = Proposal {
         at,
         by: request.by.clone(),
-        request: if state.format < Format::API { id.map(|id| id.with_digest(None)) } else { id },
+        request: if state.format < Format::API {
+            id.map(|id| id.with_digest(None))
+        } else {
+            id
+        },
         expected_revision: request.expected_revision,
         preconditions: request.preconditions.clone(),
         command,
     };
     let required = proposal.required_format();
-    if required > state.format { Err(Refusal::FormatTooNew(required)) } else { Ok(proposal) }
+    if required > state.format {
+        Err(Refusal::FormatTooNew(required))
+    } else {
+        Ok(proposal)
+    }
 }
 
-fn answer(outcome: Result<ApplyResult, ProposalFailure>) -> Result<OperatorAnswer, OperatorRefusal> {
+fn answer(
+    outcome: Result<ApplyResult, ProposalFailure>,
+) -> Result<OperatorAnswer, OperatorRefusal> {
     let applied = outcome.map_err(|failed| match failed {
         ProposalFailure::NotDone => OperatorRefusal::NotDone,
         ProposalFailure::Unknown => OperatorRefusal::OutcomeUnknown,
@@ -298,6 +406,9 @@ fn answer(outcome: Result<ApplyResult, ProposalFailure>) -> Result<OperatorAnswe
         apply::Effect::Done | apply::Effect::Placed(_) => OperatorAnswer::Done { revision },
         apply::Effect::Unchanged => OperatorAnswer::Unchanged { revision },
         apply::Effect::Repeated(revision) => OperatorAnswer::Repeated { revision },
-        apply::Effect::Began(operation) => OperatorAnswer::Began { operation, revision },
+        apply::Effect::Began(operation) => OperatorAnswer::Began {
+            operation,
+            revision,
+        },
     })
 }

@@ -7,7 +7,11 @@ use crate::operator::OperatorRefusal;
 use twinsite_model::{CertificateSerial, NodeId};
 
 /// Checks that the voters which remain after a removal are a quorum of their own number.
-pub(crate) fn check_removal(view: &View<'_>, me: NodeId, node: NodeId) -> Result<(), OperatorRefusal> {
+pub(crate) fn check_removal(
+    view: &View<'_>,
+    me: NodeId,
+    node: NodeId,
+) -> Result<(), OperatorRefusal> {
     let mut voters = voters(view);
     if !voters.contains(&node) {
         return Ok(());
@@ -19,7 +23,9 @@ pub(crate) fn check_removal(view: &View<'_>, me: NodeId, node: NodeId) -> Result
     }
 
     let needed = voters.len() / 2 + 1;
-    let (heard, silent): (Vec<_>, Vec<_>) = voters.iter().partition(|voter| is_running(view, me, **voter));
+    let (heard, silent): (Vec<_>, Vec<_>) = voters
+        .iter()
+        .partition(|voter| is_running(view, me, **voter));
     if heard.len() >= needed {
         return Ok(());
     }
@@ -46,12 +52,17 @@ pub(crate) fn check_withdrawal(
         if voter == me {
             return is_used_by_leader;
         }
-        let certificate = view.contact(voter).heard().and_then(|report| report.certificate.as_ref());
+        let certificate = view
+            .contact(voter)
+            .heard()
+            .and_then(|report| report.certificate.as_ref());
         certificate.is_some_and(|certificate| certificate.serial == *serial)
     };
 
     let voters = voters(view);
-    let remaining = voters.iter().filter(|voter| is_running(view, me, **voter) && !uses_certificate(**voter));
+    let remaining = voters
+        .iter()
+        .filter(|voter| is_running(view, me, **voter) && !uses_certificate(**voter));
     if remaining.count() > voters.len() / 2 {
         return Ok(());
     }

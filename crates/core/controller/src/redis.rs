@@ -22,8 +22,8 @@ use servers::{COUNTS_WITHIN, awaits_hosts, follows_closely, is_at_owner, server,
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    Command, DisabledRule, DisabledRules, Format, NodeId, RedisCommand, RedisLoss, RedisMode, RedisPrimary,
-    RedisSwitch, Token,
+    Command, DisabledRule, DisabledRules, Format, NodeId, RedisCommand, RedisLoss, RedisMode,
+    RedisPrimary, RedisSwitch, Token,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues. Together with the
@@ -63,15 +63,22 @@ pub(crate) fn switch_command(
     }
 
     let redis = &view.state.redis;
-    let begin = |why| RedisCommand::Begin { from: redis.token(), to: Some(to), why };
+    let begin = |why| RedisCommand::Begin {
+        from: redis.token(),
+        to: Some(to),
+        why,
+    };
     let Some(target) = server(view, to).filter(|_| copies::awaited(view).is_some()) else {
         return Ok(may_switch(view, to)?.then(|| begin(why.to_owned())));
     };
     Ok(Some(match (&redis.primary, &redis.switch) {
         (None, _) => appointment(view, None, (to, target), None),
-        (Some(last), Some(switch)) if switch.fenced => {
-            appointment(view, Some(last.token), (to, target), loss(view, last, (to, target)))
-        }
+        (Some(last), Some(switch)) if switch.fenced => appointment(
+            view,
+            Some(last.token),
+            (to, target),
+            loss(view, last, (to, target)),
+        ),
         _ => begin(format!("{DISCARD_PREFIX}{why}")),
     }))
 }
@@ -95,13 +102,19 @@ fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
         Some(_) => "it does not replicate from the current primary",
         None => "it does not respond",
     };
-    Err(OperatorRefusal::RedisNotReady { node: view.name(to), why })
+    Err(OperatorRefusal::RedisNotReady {
+        node: view.name(to),
+        why,
+    })
 }
 
 /// Returns the current Redis alarms.
 pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
     if is_managed(view) {
-        alarm(view).into_iter().chain(impairment::alarms(view)).collect()
+        alarm(view)
+            .into_iter()
+            .chain(impairment::alarms(view))
+            .collect()
     } else {
         Vec::new()
     }
@@ -131,7 +144,9 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     let answers = |primary: &&RedisPrimary| {
         server(view, primary.node).is_some_and(|server| server.incarnation == primary.incarnation)
     };
-    let Some(primary) = view.state.redis.usable().filter(answers) else { return Some(Alarm::RedisMissing) };
+    let Some(primary) = view.state.redis.usable().filter(answers) else {
+        return Some(Alarm::RedisMissing);
+    };
     let is_alone = primary.mode == RedisMode::Solo && view.spec.redis.servers.len() > 1;
     is_alone.then_some(Alarm::RedisAlone { node: primary.node })
 }
@@ -153,7 +168,14 @@ fn appointment(
 ) -> RedisCommand {
     // Start in solo mode until a replica is seen to follow.
     let (mode, permit) = (RedisMode::Solo, view.timing.permit());
-    RedisCommand::Appoint { after, node, incarnation: server.incarnation, mode, permit, loss }
+    RedisCommand::Appoint {
+        after,
+        node,
+        incarnation: server.incarnation,
+        mode,
+        permit,
+        loss,
+    }
 }
 
 fn first(view: &View<'_>) -> NextAction {
@@ -168,8 +190,10 @@ fn first(view: &View<'_>) -> NextAction {
 
 fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let is_automatic = !view.spec.policy.observe_only && view.state.pause.is_none();
-    let ignores_incarnation = DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
-    let is_it = |server: &RedisServerView| server.incarnation == primary.incarnation || ignores_incarnation;
+    let ignores_incarnation =
+        DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
+    let is_it =
+        |server: &RedisServerView| server.incarnation == primary.incarnation || ignores_incarnation;
     let Some(seen) = server(view, primary.node).filter(is_it) else {
         if let Contact::Awaited { until } = view.contact(primary.node) {
             return NextAction::wait(Some(until), "everybody to be heard");
@@ -183,13 +207,30 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let RedisRole::Primary { replicas } = seen.part else {
         return NextAction::wait(None, "the server to become primary");
     };
-    let mode = if replicas > 0 { RedisMode::Paired } else { RedisMode::Solo };
+    let mode = if replicas > 0 {
+        RedisMode::Paired
+    } else {
+        RedisMode::Solo
+    };
     if mode != primary.mode {
-        return NextAction::propose([Command::Redis(RedisCommand::SetMode { token: primary.token, mode })]);
+        return NextAction::propose([Command::Redis(RedisCommand::SetMode {
+            token: primary.token,
+            mode,
+        })]);
     }
-    let is_stopping = view.contact(primary.node).heard().is_some_and(|report| report.draining);
-    if let Some(to) = successors(view).next().filter(|_| is_stopping && is_automatic) {
-        return begin(primary, Some(to), format!("{} is stopping", view.name(primary.node)));
+    let is_stopping = view
+        .contact(primary.node)
+        .heard()
+        .is_some_and(|report| report.draining);
+    if let Some(to) = successors(view)
+        .next()
+        .filter(|_| is_stopping && is_automatic)
+    {
+        return begin(
+            primary,
+            Some(to),
+            format!("{} is stopping", view.name(primary.node)),
+        );
     }
     // Only the owner's report shows whether its host reaches a successor.
     if let Contact::Awaited { until } = impairment::owner_contact(view) {
@@ -199,9 +240,11 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         return begin(primary, Some(to), why);
     }
     match follower(view, primary) {
-        Some(to) if is_automatic => {
-            begin(primary, Some(to), "the floating IP has moved to its site".to_owned())
-        }
+        Some(to) if is_automatic => begin(
+            primary,
+            Some(to),
+            "the floating IP has moved to its site".to_owned(),
+        ),
         _ => NextAction::default(),
     }
 }
@@ -209,7 +252,11 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
 /// Describes in one line how the primary was lost.
 fn lost(view: &View<'_>, primary: &RedisPrimary) -> String {
     let node = view.name(primary.node);
-    match view.contact(primary.node).heard().map(|report| report.redis.server) {
+    match view
+        .contact(primary.node)
+        .heard()
+        .map(|report| report.redis.server)
+    {
         None => format!("{node} is not heard"),
         Some(None) => format!("the Redis beside {node} does not answer"),
         Some(Some(_)) => format!("the Redis beside {node} was started anew"),
@@ -217,7 +264,11 @@ fn lost(view: &View<'_>, primary: &RedisPrimary) -> String {
 }
 
 fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> NextAction {
-    NextAction::propose([Command::Redis(RedisCommand::Begin { from: Some(primary.token), to, why })])
+    NextAction::propose([Command::Redis(RedisCommand::Begin {
+        from: Some(primary.token),
+        to,
+        why,
+    })])
 }
 
 /// Returns a replica at the site to which the floating IP moved after this primary's appointment, so that
@@ -225,29 +276,42 @@ fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> NextAction 
 fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let ip = view.spec.floating_ips.first()?;
     let is_moving = view.operation(&ip.name).is_some();
-    let owner = view.owner(&ip.name).filter(|owner| owner.since > primary.since)?;
+    let owner = view
+        .owner(&ip.name)
+        .filter(|owner| owner.since > primary.since)?;
     // An operator may be about to shut the former site down.
-    let is_manual = view.state.move_to(&ip.name, owner).is_some_and(|made| made.reason.is_manual());
+    let is_manual = view
+        .state
+        .move_to(&ip.name, owner)
+        .is_some_and(|made| made.reason.is_manual());
     let is_stable = is_manual || view.wall().since(owner.since) >= FOLLOW_DELAY;
     if !is_stable || is_moving || is_at_owner(view, primary.node) {
         return None;
     }
-    let is_fit = |node| server(view, node).is_some_and(|server| impairment::is_fit(view, node, server));
+    let is_fit =
+        |node| server(view, node).is_some_and(|server| impairment::is_fit(view, node, server));
     successors(view).find(|node| is_at_owner(view, *node) && is_fit(*node))
 }
 
 /// Returns the nodes that can take over as primary without loss: their server is a linked replica, and they
 /// are not stopping.
 fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
-    let linked = servers(view).filter(|(_, server)| server.part == RedisRole::Replica { linked: true });
-    linked
-        .map(|(node, _)| node)
-        .filter(|node| view.contact(*node).heard().is_some_and(|report| !report.draining))
+    let linked =
+        servers(view).filter(|(_, server)| server.part == RedisRole::Replica { linked: true });
+    linked.map(|(node, _)| node).filter(|node| {
+        view.contact(*node)
+            .heard()
+            .is_some_and(|report| !report.draining)
+    })
 }
 
 /// Waits until every endpoint has confirmed its stop, or until all permits have expired.
 fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
-    let may_use = |node: &&NodeSpec| match view.contact(node.id).heard().map(|report| report.redis.endpoint) {
+    let may_use = |node: &&NodeSpec| match view
+        .contact(node.id)
+        .heard()
+        .map(|report| report.redis.endpoint)
+    {
         Some(EndpointView::Stopped(token)) => token < primary.token,
         Some(EndpointView::InUse) => true,
         // The endpoint of a serving host may get permits from other nodes.
@@ -260,14 +324,27 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         if let Some(node) = view.spec.nodes.iter().find(may_use) {
             return NextAction::wait(
                 Some(ended),
-                format!("the endpoint of {} to stop, or its permit to end", node.name),
+                format!(
+                    "the endpoint of {} to stop, or its permit to end",
+                    node.name
+                ),
             );
         }
-        if view.leader_term.removals.1.is_some_and(|at| view.now < at + wait) {
-            return NextAction::wait(Some(ended), "the permit of a removed node's endpoint to end");
+        if view
+            .leader_term
+            .removals
+            .1
+            .is_some_and(|at| view.now < at + wait)
+        {
+            return NextAction::wait(
+                Some(ended),
+                "the permit of a removed node's endpoint to end",
+            );
         }
     }
-    NextAction::propose([Command::Redis(RedisCommand::Fence { token: primary.token })])
+    NextAction::propose([Command::Redis(RedisCommand::Fence {
+        token: primary.token,
+    })])
 }
 
 fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAction {
@@ -284,8 +361,9 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
         }
         let limit = view.leader_term.redis_since() + CHANGE_MAX;
         let is_forced = impairment::is_forced(view, last, switch, to);
-        let may_swap =
-            !is_forced || follows_closely(target) || matches!(target.part, RedisRole::Primary { .. });
+        let may_swap = !is_forced
+            || follows_closely(target)
+            || matches!(target.part, RedisRole::Primary { .. });
         if view.now < limit && server(view, last.node).is_some() && may_swap {
             return NextAction::wait(Some(limit), "the servers to swap roles");
         }
@@ -302,11 +380,13 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
     }
     // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.
     let limit = view.leader_term.redis_since() + CHANGE_MAX;
-    let may_return = last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < limit;
+    let may_return =
+        last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < limit;
     match best(view, Some(last)) {
-        Some((node, _)) if may_return && node != last.node => {
-            NextAction::wait(Some(limit), format!("the Redis beside {} to come back", view.name(last.node)))
-        }
+        Some((node, _)) if may_return && node != last.node => NextAction::wait(
+            Some(limit),
+            format!("the Redis beside {} to come back", view.name(last.node)),
+        ),
         Some(best) => appoint(view, after, best, loss(view, last, best)),
         None => NextAction::wait(None, "a Redis that answers"),
     }
@@ -315,11 +395,13 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
 /// Whether the last primary has promoted its replica, which then has all of its data. The other server's
 /// primary role is no proof, because its node may have missed an earlier replacement.
 fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
-    view.leader_term.redis_last_seen(last.node, last.incarnation).is_some_and(|(at, server)| {
-        // The server was also a replica before it became primary. In paired mode it has since been seen as primary.
-        let has_led = last.mode == RedisMode::Paired || at >= view.leader_term.redis_since();
-        has_led && matches!(server.part, RedisRole::Replica { .. })
-    })
+    view.leader_term
+        .redis_last_seen(last.node, last.incarnation)
+        .is_some_and(|(at, server)| {
+            // The server was also a replica before it became primary. In paired mode it has since been seen as primary.
+            let has_led = last.mode == RedisMode::Paired || at >= view.leader_term.redis_since();
+            has_led && matches!(server.part, RedisRole::Replica { .. })
+        })
 }
 
 /// Returns an upper bound on the writes that the next primary lacks, because the last one acknowledged writes before
@@ -332,17 +414,31 @@ fn loss(
     if (node, server.incarnation) == (last.node, last.incarnation) {
         return None;
     }
-    let window = view.leader_term.redis_last_seen(node, server.incarnation).and_then(|(seen, server)| {
-        let behind = if DisabledRules::for_thread().has(DisabledRule::RedisLossFromContact) {
-            server.silence? + COUNTS_WITHIN
-        } else {
-            server.condition.progress.filter(|progress| progress.token == last.token)?.behind
-        };
-        // One node's link may be slower than a quorum's. Its reports time out only after a lease.
-        let age = view.timing.outlast(behind) + view.timing.lease;
-        // No write was acknowledged after the fence.
-        let fenced = view.leader_term.redis_since();
-        Some((age + fenced.since(seen)).saturating_sub(seen.since(fenced)).max(view.timing.lease))
-    });
-    Some(RedisLoss { last: window, bytes: 0 })
+    let window = view
+        .leader_term
+        .redis_last_seen(node, server.incarnation)
+        .and_then(|(seen, server)| {
+            let behind = if DisabledRules::for_thread().has(DisabledRule::RedisLossFromContact) {
+                server.silence? + COUNTS_WITHIN
+            } else {
+                server
+                    .condition
+                    .progress
+                    .filter(|progress| progress.token == last.token)?
+                    .behind
+            };
+            // One node's link may be slower than a quorum's. Its reports time out only after a lease.
+            let age = view.timing.outlast(behind) + view.timing.lease;
+            // No write was acknowledged after the fence.
+            let fenced = view.leader_term.redis_since();
+            Some(
+                (age + fenced.since(seen))
+                    .saturating_sub(seen.since(fenced))
+                    .max(view.timing.lease),
+            )
+        });
+    Some(RedisLoss {
+        last: window,
+        bytes: 0,
+    })
 }

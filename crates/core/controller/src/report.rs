@@ -8,8 +8,8 @@ pub(crate) mod redis_faults;
 pub use faults::{FaultKind, NodeFaults};
 pub use paths::{ObserverView, PathFault, PathQuality, PathView};
 pub use redis::{
-    EndpointView, RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress, RedisRole,
-    RedisServerView, RedisView,
+    EndpointView, RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress,
+    RedisRole, RedisServerView, RedisView,
 };
 pub use redis_faults::redis_impairments;
 
@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::{
-    CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId,
-    ProviderCallOutcome, RequestLog, Revision, RoomKey, Timing, Token, UpstreamName, WallTime,
+    CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId,
+    ProviderCallId, ProviderCallOutcome, RequestLog, Revision, RoomKey, Timing, Token,
+    UpstreamName, WallTime,
 };
 
 /// Maximum length of a detail line that is kept from a report, in characters.
@@ -214,7 +215,10 @@ impl RoutingView {
     /// Returns the view as it is some time later.
     #[must_use]
     pub fn older_by(&self, time: Duration) -> Self {
-        Self { age: self.age.saturating_add(time), ..*self }
+        Self {
+            age: self.age.saturating_add(time),
+            ..*self
+        }
     }
 
     /// Whether the view is within its lifetime.

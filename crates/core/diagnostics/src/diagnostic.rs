@@ -23,7 +23,10 @@ impl TextPosition {
     pub fn at(text: &str, offset: usize) -> Self {
         let before = text[..text.floor_char_boundary(offset)].trim_start_matches('\u{feff}');
         let line = before.rsplit('\n').next().unwrap_or_default();
-        Self { line: before.matches('\n').count() + 1, column: line.chars().count() + 1 }
+        Self {
+            line: before.matches('\n').count() + 1,
+            column: line.chars().count() + 1,
+        }
     }
 }
 
@@ -47,7 +50,11 @@ pub struct Diagnostic {
 impl Diagnostic {
     /// Creates a diagnostic about the whole text.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { position: None, key: None, message: message.into() }
+        Self {
+            position: None,
+            key: None,
+            message: message.into(),
+        }
     }
 
     /// Formats the diagnostic after the name of its file.
@@ -81,23 +88,35 @@ pub struct FileError {
 impl FileError {
     /// Creates the error for one mistake.
     pub fn new(file: impl Display, diagnostic: Diagnostic) -> Self {
-        Self { file: file.to_string(), diagnostics: vec![diagnostic] }
+        Self {
+            file: file.to_string(),
+            diagnostics: vec![diagnostic],
+        }
     }
 }
 
 impl Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&first_lines(self.diagnostics.iter().map(|diagnostic| diagnostic.in_file(&self.file))))
+        f.write_str(&first_lines(
+            self.diagnostics
+                .iter()
+                .map(|diagnostic| diagnostic.in_file(&self.file)),
+        ))
     }
 }
 
 impl std::error::Error for FileError {}
 
 /// Joins the first 20 messages with line feeds. A last line gives the number of the others.
-pub fn first_lines(messages: impl IntoIterator<Item: Display, IntoIter: ExactSizeIterator>) -> String {
+pub fn first_lines(
+    messages: impl IntoIterator<Item: Display, IntoIter: ExactSizeIterator>,
+) -> String {
     let messages = messages.into_iter();
     let omitted = messages.len().saturating_sub(LINES_MAX);
-    let mut lines: Vec<_> = messages.take(LINES_MAX).map(|message| message.to_string()).collect();
+    let mut lines: Vec<_> = messages
+        .take(LINES_MAX)
+        .map(|message| message.to_string())
+        .collect();
     lines.extend((omitted > 0).then(|| format!("and {omitted} more; correct these first")));
     lines.join("\n")
 }
@@ -108,17 +127,37 @@ mod tests {
 
     #[test]
     fn columns_count_characters_without_the_byte_order_mark() {
-        assert_eq!(TextPosition::at("\u{feff}é = x", 8), TextPosition { line: 1, column: 5 });
-        assert_eq!(TextPosition::at("a\r\nb", 3), TextPosition { line: 2, column: 1 });
-        assert_eq!(TextPosition::at("é", 1), TextPosition { line: 1, column: 1 });
-        assert_eq!(TextPosition::at("a", 9), TextPosition { line: 1, column: 2 });
+        assert_eq!(
+            TextPosition::at("\u{feff}é = x", 8),
+            TextPosition { line: 1, column: 5 }
+        );
+        assert_eq!(
+            TextPosition::at("a\r\nb", 3),
+            TextPosition { line: 2, column: 1 }
+        );
+        assert_eq!(
+            TextPosition::at("é", 1),
+            TextPosition { line: 1, column: 1 }
+        );
+        assert_eq!(
+            TextPosition::at("a", 9),
+            TextPosition { line: 1, column: 2 }
+        );
     }
 
     #[test]
     fn twenty_mistakes_are_shown_and_the_others_are_counted() {
         let position = Some(TextPosition { line: 3, column: 1 });
-        let diagnostic = Diagnostic { position, key: Some("a\nb".into()), message: "wrong".into() };
-        let error = FileError { file: "x.toml".into(), diagnostics: vec![diagnostic; 600] }.to_string();
+        let diagnostic = Diagnostic {
+            position,
+            key: Some("a\nb".into()),
+            message: "wrong".into(),
+        };
+        let error = FileError {
+            file: "x.toml".into(),
+            diagnostics: vec![diagnostic; 600],
+        }
+        .to_string();
         let lines: Vec<_> = error.lines().collect();
         assert_eq!(lines[..20], ["x.toml:3:1: a\\nb: wrong"; 20]);
         assert_eq!(lines[20..], ["and 580 more; correct these first"]);

@@ -10,18 +10,28 @@ pub fn without_byte_order_mark(bytes: &[u8]) -> &[u8] {
 /// Returns the text without a byte-order mark.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, Diagnostic> {
     if let Some(encoding) = wide_encoding(bytes) {
-        return Err(Diagnostic::new(format!("the file is saved as {encoding}; save it as UTF-8")));
+        return Err(Diagnostic::new(format!(
+            "the file is saved as {encoding}; save it as UTF-8"
+        )));
     }
     if bytes.contains(&0) {
-        return Err(Diagnostic::new("the file is binary; name a text file in UTF-8"));
+        return Err(Diagnostic::new(
+            "the file is binary; name a text file in UTF-8",
+        ));
     }
-    let Some(chunk) = without_byte_order_mark(bytes).utf8_chunks().next() else { return Ok(String::new()) };
+    let Some(chunk) = without_byte_order_mark(bytes).utf8_chunks().next() else {
+        return Ok(String::new());
+    };
     let text = chunk.valid();
     if let Some(byte) = chunk.invalid().first() {
         let message = format!(
             "the byte {byte:#04x} is not UTF-8, so the file probably uses a code page such as Windows-1252; save it as UTF-8"
         );
-        return Err(Diagnostic { position: Some(TextPosition::at(text, text.len())), key: None, message });
+        return Err(Diagnostic {
+            position: Some(TextPosition::at(text, text.len())),
+            key: None,
+            message,
+        });
     }
     if text.trim_end().contains('\r') && !text.trim_end().contains('\n') {
         return Err(Diagnostic::new(
@@ -35,9 +45,10 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, Diagnostic> {
 fn wide_encoding(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some("UTF-32"),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..] => {
-            Some("UTF-16")
-        }
+        [0xff, 0xfe, ..]
+        | [0xfe, 0xff, ..]
+        | [1..=127, 0, 1..=127, 0, ..]
+        | [0, 1..=127, 0, 1..=127, ..] => Some("UTF-16"),
         _ => None,
     }
 }
@@ -57,7 +68,10 @@ mod tests {
     #[test]
     fn other_encodings_are_named() {
         for (bytes, message) in [
-            (&b"\xff\xfea\0=\0"[..], "the file is saved as UTF-16; save it as UTF-8"),
+            (
+                &b"\xff\xfea\0=\0"[..],
+                "the file is saved as UTF-16; save it as UTF-8",
+            ),
             (b"\0a\0=", "the file is saved as UTF-16;"),
             (b"\xff\xfe\0\0a\0\0\0", "the file is saved as UTF-32;"),
             (b"a = 1\n# \xe9t\xe9", "2:3: the byte 0xe9 is not UTF-8"),

@@ -22,7 +22,10 @@ pub(crate) fn escaped(text: &str, bytes_max: usize) -> String {
     }
     if line.len() > bytes_max {
         let half = (bytes_max - 3) / 2;
-        line.replace_range(line.floor_char_boundary(half)..line.ceil_char_boundary(line.len() - half), "...");
+        line.replace_range(
+            line.floor_char_boundary(half)..line.ceil_char_boundary(line.len() - half),
+            "...",
+        );
     }
     line
 }
@@ -49,9 +52,16 @@ fn is_control(character: char) -> bool {
 pub fn shell_path(path: &Path) -> String {
     let path = path.to_string_lossy().replace('\0', "");
     // `scp` reads a colon before the first slash as the end of a host name.
-    let is_ambiguous =
-        path.starts_with('-') || path.split('/').next().is_some_and(|first| first.contains(':'));
-    let path = if is_ambiguous { format!("./{path}") } else { path };
+    let is_ambiguous = path.starts_with('-')
+        || path
+            .split('/')
+            .next()
+            .is_some_and(|first| first.contains(':'));
+    let path = if is_ambiguous {
+        format!("./{path}")
+    } else {
+        path
+    };
     shlex::try_quote(&path).unwrap_or_default().into_owned()
 }
 
@@ -61,21 +71,39 @@ mod tests {
 
     #[test]
     fn text_cannot_fake_a_line_or_clear_the_screen() {
-        assert_eq!(one_line("Strom aus\nOWNER\u{1b}[2J\u{202e}"), r"Strom aus\nOWNER\u{1b}[2J\u{202e}");
-        assert_eq!(one_line("l'été à Köln, 停电 \"x\""), "l'été à Köln, 停电 \"x\"");
+        assert_eq!(
+            one_line("Strom aus\nOWNER\u{1b}[2J\u{202e}"),
+            r"Strom aus\nOWNER\u{1b}[2J\u{202e}"
+        );
+        assert_eq!(
+            one_line("l'été à Köln, 停电 \"x\""),
+            "l'été à Köln, 停电 \"x\""
+        );
         assert_eq!(printable_document("é\u{9b}\u{202e}\n"), "é\\u009b\\u202e\n");
         let long = one_line(&format!("start{}end", "é".repeat(50_000)));
-        assert!(long.len() <= 256 && long.starts_with("starté") && long.ends_with("éend"), "{long}");
+        assert!(
+            long.len() <= 256 && long.starts_with("starté") && long.ends_with("éend"),
+            "{long}"
+        );
     }
 
     #[test]
     fn paths_are_single_words_for_the_shell() {
-        assert_eq!(shell_path(Path::new("meet/hosts/gra-1")), "meet/hosts/gra-1");
-        for (path, word) in
-            [("my folder", "my folder"), ("a;b$(id)'", "a;b$(id)'"), ("-r", "./-r"), ("a:b/c", "./a:b/c")]
-        {
+        assert_eq!(
+            shell_path(Path::new("meet/hosts/gra-1")),
+            "meet/hosts/gra-1"
+        );
+        for (path, word) in [
+            ("my folder", "my folder"),
+            ("a;b$(id)'", "a;b$(id)'"),
+            ("-r", "./-r"),
+            ("a:b/c", "./a:b/c"),
+        ] {
             let script = format!("printf %s {}", shell_path(Path::new(path)));
-            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            let output = std::process::Command::new("sh")
+                .args(["-c", &script])
+                .output()
+                .unwrap();
             assert_eq!(String::from_utf8(output.stdout).unwrap(), word);
         }
     }

@@ -15,7 +15,9 @@ pub const PEM_BYTES_MAX: usize = 1 << 20;
 /// Reads a file. Stops one byte after the limit, because pipes and devices have no size.
 pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    File::open(path)?
+        .take(bytes_max as u64 + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() > bytes_max {
         let message = format!("the file is larger than the limit of {bytes_max} bytes");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
@@ -26,7 +28,8 @@ pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
 /// Reads a file with certificates or a key, and applies [`tidy_pem`].
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     let tidy = tidy_pem(&String::from_utf8_lossy(&read_bytes(path, PEM_BYTES_MAX)?));
-    tidy.map(String::into_bytes).map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
+    tidy.map(String::into_bytes)
+        .map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
 }
 
 /// Reads a text file.
@@ -44,7 +47,8 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, FileError> {
 
 /// Reads and parses a TOML file.
 pub fn read_toml<T: DeserializeOwned>(path: &Path, bytes_max: usize) -> Result<T, FileError> {
-    parse_toml(&read_text(path, bytes_max)?).map_err(|diagnostic| FileError::new(path.display(), diagnostic))
+    parse_toml(&read_text(path, bytes_max)?)
+        .map_err(|diagnostic| FileError::new(path.display(), diagnostic))
 }
 
 #[cfg(test)]
@@ -53,9 +57,17 @@ mod tests {
 
     #[test]
     fn an_endless_file_is_refused_at_the_limit() {
-        let error = read_text(Path::new("/dev/zero"), 100).unwrap_err().to_string();
-        assert!(error.starts_with("/dev/zero: the file is larger than the limit of 100 bytes"), "{error}");
+        let error = read_text(Path::new("/dev/zero"), 100)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.starts_with("/dev/zero: the file is larger than the limit of 100 bytes"),
+            "{error}"
+        );
         assert_eq!(read_text(Path::new("/dev/null"), 0).unwrap(), "");
-        assert_eq!(read_pem(Path::new("/dev/zero")).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        assert_eq!(
+            read_pem(Path::new("/dev/zero")).unwrap_err().kind(),
+            io::ErrorKind::FileTooLarge
+        );
     }
 }

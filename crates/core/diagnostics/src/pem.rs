@@ -3,17 +3,31 @@
 /// Returns the text with each boundary at the start of its own line. Fails if a certificate would still be skipped.
 pub fn tidy_pem(pem: &str) -> Result<String, &'static str> {
     let mut tidy = String::new();
-    for line in pem.replace('\u{feff}', "").lines().flat_map(|line| line.split('\r')) {
+    for line in pem
+        .replace('\u{feff}', "")
+        .lines()
+        .flat_map(|line| line.split('\r'))
+    {
         let line = line.trim();
-        let separate =
-            if line.starts_with("-----END ") { &line.replace("-----BEGIN ", "\n-----BEGIN ") } else { line };
+        let separate = if line.starts_with("-----END ") {
+            &line.replace("-----BEGIN ", "\n-----BEGIN ")
+        } else {
+            line
+        };
         tidy.extend([separate, "\n"]);
     }
-    let begins_certificate =
-        |line: &&str| line.contains("-BEGIN ") && line.contains("CERTIFICATE-") && !line.starts_with('#');
-    if tidy.lines().filter(begins_certificate).any(|line| !line.starts_with("-----BEGIN CERTIFICATE-----")) {
-        return Err("a certificate does not begin with the line `-----BEGIN CERTIFICATE-----`; \
-                    convert each part with `openssl x509 -in PART`, and join the results");
+    let begins_certificate = |line: &&str| {
+        line.contains("-BEGIN ") && line.contains("CERTIFICATE-") && !line.starts_with('#')
+    };
+    if tidy
+        .lines()
+        .filter(begins_certificate)
+        .any(|line| !line.starts_with("-----BEGIN CERTIFICATE-----"))
+    {
+        return Err(
+            "a certificate does not begin with the line `-----BEGIN CERTIFICATE-----`; \
+                    convert each part with `openssl x509 -in PART`, and join the results",
+        );
     }
     Ok(tidy)
 }
@@ -27,10 +41,17 @@ mod tests {
     #[test]
     fn joined_files_are_read_whole_or_refused() {
         for joint in ["", "\n", "\r\n\u{feff}", "\u{feff}", "\n ", "\n\t"] {
-            assert_eq!(tidy_pem(&[PART, PART].join(joint)), Ok(format!("{PART}\n{PART}\n")), "{joint:?}");
+            assert_eq!(
+                tidy_pem(&[PART, PART].join(joint)),
+                Ok(format!("{PART}\n{PART}\n")),
+                "{joint:?}"
+            );
         }
-        for second in [PART.replace("CERT", "TRUSTED CERT"), format!("issuer: {PART}"), PART[1..].to_owned()]
-        {
+        for second in [
+            PART.replace("CERT", "TRUSTED CERT"),
+            format!("issuer: {PART}"),
+            PART[1..].to_owned(),
+        ] {
             assert!(tidy_pem(&format!("{PART}\n{second}")).is_err(), "{second}");
         }
         assert!(tidy_pem(&format!("{PART}\n# {}", PART.replace('\n', "\n# "))).is_ok());

@@ -17,8 +17,15 @@ pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, Diagnostic> {
 }
 
 fn diagnose(error: &toml::de::Error, text: &str) -> Diagnostic {
-    let problem = error.message().lines().map(str::trim).collect::<Vec<_>>().join(" ");
-    let Some(span) = error.span() else { return Diagnostic::new(values::explain(&problem, "", "")) };
+    let problem = error
+        .message()
+        .lines()
+        .map(str::trim)
+        .collect::<Vec<_>>()
+        .join(" ");
+    let Some(span) = error.span() else {
+        return Diagnostic::new(values::explain(&problem, "", ""));
+    };
     let position = TextPosition::at(text, span.start);
     let line = text.split('\n').nth(position.line - 1).unwrap_or_default();
     let keys = KeyPositions::of(text);
@@ -28,5 +35,9 @@ fn diagnose(error: &toml::de::Error, text: &str) -> Diagnostic {
     } else {
         syntax::explain(&problem, line)
     };
-    Diagnostic { position: Some(position), key, message }
+    Diagnostic {
+        position: Some(position),
+        key,
+        message,
+    }
 }

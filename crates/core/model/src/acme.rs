@@ -28,7 +28,10 @@ pub const ERROR_LENGTH_MAX: usize = 600;
 
 /// Returns an error in the form in which the state keeps it: one line of limited length.
 pub fn stored_error(error: &str) -> String {
-    twinsite_diagnostics::one_line(error).chars().take(ERROR_LENGTH_MAX).collect()
+    twinsite_diagnostics::one_line(error)
+        .chars()
+        .take(ERROR_LENGTH_MAX)
+        .collect()
 }
 
 /// Identifier of a private key: the SHA-256 hash of its public key, in hexadecimal.
@@ -52,8 +55,15 @@ impl TryFrom<String> for KeyId {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let is_hash = text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        if is_hash { Ok(Self(text)) } else { Err("a key identifier has 64 hexadecimal digits") }
+        let is_hash = text.len() == 64
+            && text
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        if is_hash {
+            Ok(Self(text))
+        } else {
+            Err("a key identifier has 64 hexadecimal digits")
+        }
     }
 }
 
@@ -82,9 +92,16 @@ impl AcmeState {
     /// Returns the private keys that every serving node should have.
     pub fn keys(&self) -> BTreeSet<&KeyId> {
         let of_certificates = self.certificates.values().flat_map(|managed| {
-            managed.issued().map(|issued| &issued.key).chain(managed.order.iter().map(|order| &order.key))
+            managed
+                .issued()
+                .map(|issued| &issued.key)
+                .chain(managed.order.iter().map(|order| &order.key))
         });
-        self.accounts.values().map(|account| &account.key).chain(of_certificates).collect()
+        self.accounts
+            .values()
+            .map(|account| &account.key)
+            .chain(of_certificates)
+            .collect()
     }
 }
 
@@ -143,14 +160,20 @@ impl ManagedCertificate {
                 None => "ordering".to_owned(),
             },
             (None, None) if self.is_key_lost => "its key is lost; a new order is due".to_owned(),
-            (None, None) if self.is_requested || self.current.is_none() => "an order is due".to_owned(),
+            (None, None) if self.is_requested || self.current.is_none() => {
+                "an order is due".to_owned()
+            }
             (None, None) => format!("renewal at {}", self.renew_at),
         }
     }
 
     /// Whether every serving node should be able to present a valid certificate.
     pub fn is_available(&self, now: WallTime) -> bool {
-        !self.is_key_lost && self.current.as_ref().is_some_and(|current| now < current.expires)
+        !self.is_key_lost
+            && self
+                .current
+                .as_ref()
+                .is_some_and(|current| now < current.expires)
     }
 }
 

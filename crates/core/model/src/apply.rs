@@ -62,12 +62,18 @@ type HandlerResult = Result<(Effect, Vec<Event>), Refusal>;
 impl State {
     /// Applies one committed command. `index` is its log index, which must increase.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> ApplyResult {
-        assert!(index > self.revision.0, "log entries are applied in order: {index} after {}", self.revision);
+        assert!(
+            index > self.revision.0,
+            "log entries are applied in order: {index} after {}",
+            self.revision
+        );
         if proposal.moves_clock() {
             self.wall = self.wall.max(proposal.at);
         }
         let former_spec = self.spec.clone();
-        let handled = self.admit(proposal).unwrap_or_else(|| self.carry_out(Revision(index), proposal));
+        let handled = self
+            .admit(proposal)
+            .unwrap_or_else(|| self.carry_out(Revision(index), proposal));
         match handled {
             Ok((effect @ (Effect::Unchanged | Effect::Repeated(_)), _)) => {
                 self.applied(Vec::new(), Ok(effect))
@@ -90,12 +96,18 @@ impl State {
     }
 
     fn applied(&self, events: Vec<Event>, result: Result<Effect, Refusal>) -> ApplyResult {
-        ApplyResult { revision: self.revision, events, result }
+        ApplyResult {
+            revision: self.revision,
+            events,
+            result,
+        }
     }
 
     /// Returns the names of the upstreams in force.
     fn upstream_names(&mut self) -> Result<Arc<BTreeSet<UpstreamName>>, Refusal> {
-        Ok(self.upstream_index.names(self.spec.as_ref().ok_or(Refusal::NoSpec)?))
+        Ok(self
+            .upstream_index
+            .names(self.spec.as_ref().ok_or(Refusal::NoSpec)?))
     }
 
     fn carry_out(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
@@ -104,15 +116,26 @@ impl State {
         match &proposal.command {
             Command::ApplySpec { spec } => self.apply_spec(revision, spec, by),
             Command::TrySpec { spec, duration } => self.try_spec(revision, spec, by, *duration),
-            Command::EndTrial { trial, failure } => Ok(self.end_trial(revision, *trial, failure.as_deref())),
-            Command::ForgetLongerLeases { spec_changed } => Ok(self.forget_longer_leases(*spec_changed)),
+            Command::EndTrial { trial, failure } => {
+                Ok(self.end_trial(revision, *trial, failure.as_deref()))
+            }
+            Command::ForgetLongerLeases { spec_changed } => {
+                Ok(self.forget_longer_leases(*spec_changed))
+            }
             Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
-            Command::CloseEntrance { ip, why, is_manual } => self.close_entrance(ip, why, *is_manual),
+            Command::CloseEntrance { ip, why, is_manual } => {
+                self.close_entrance(ip, why, *is_manual)
+            }
             Command::OpenEntrance { ip, why } => Ok(self.open_entrance(ip, why)),
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),
-            Command::RecordIncarnation { node, incarnation, format_max, version } => {
+            Command::RecordIncarnation {
+                node,
+                incarnation,
+                format_max,
+                version,
+            } => {
                 let recorded = NodeIncarnation {
                     incarnation: *incarnation,
                     format_max: *format_max,
@@ -122,33 +145,54 @@ impl State {
                 self.record_incarnation(*node, recorded)
             }
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
-            Command::SetDrain { upstream, draining, deadline } => {
+            Command::SetDrain {
+                upstream,
+                draining,
+                deadline,
+            } => {
                 if deadline.is_some_and(|deadline| deadline > now.plus(AHEAD_MAX)) {
                     return Err(Refusal::TooFarAhead);
                 }
-                let drain = Drain { since: now, by: by.clone(), deadline: *deadline };
+                let drain = Drain {
+                    since: now,
+                    by: by.clone(),
+                    deadline: *deadline,
+                };
                 self.set_drain(upstream, draining.then_some(drain))
             }
             Command::Pause { until, reason } => {
                 if *until > now.plus(AHEAD_MAX) {
                     return Err(Refusal::TooFarAhead);
                 }
-                let pause = Pause { until: *until, since: now, by: by.clone(), reason: reason.clone() };
+                let pause = Pause {
+                    until: *until,
+                    since: now,
+                    by: by.clone(),
+                    reason: reason.clone(),
+                };
                 Ok(self.begin_pause(pause))
             }
             Command::Resume { expired } => Ok(self.resume(*expired, by)),
             Command::CorrectClock { after, to } => Ok(self.correct_clock(*after, proposal.at, *to)),
             Command::ResetBreaker => Ok(self.reset_breaker(by)),
-            Command::RaiseGeneration { generation, statement } => {
+            Command::RaiseGeneration {
+                generation,
+                statement,
+            } => {
                 if *generation <= self.generation {
                     return Err(Refusal::GenerationNotNewer);
                 }
                 self.generation = *generation;
                 self.abandon_redis_primary("a forced recovery");
-                let event = Event::GenerationRaised { generation: *generation, statement: statement.clone() };
+                let event = Event::GenerationRaised {
+                    generation: *generation,
+                    statement: statement.clone(),
+                };
                 Ok((Effect::Done, vec![event]))
             }
-            Command::RecordAnnounced { by, announced } => Ok(self.record_announced(now, *by, announced)),
+            Command::RecordAnnounced { by, announced } => {
+                Ok(self.record_announced(now, *by, announced))
+            }
             Command::BeginOperation { .. }
             | Command::StartStep { .. }
             | Command::FinishStep { .. }
@@ -157,9 +201,12 @@ impl State {
             | Command::Retarget { .. }
             | Command::CloseOperation { .. }
             | Command::AbortOperation { .. } => self.drive_operation(revision, proposal),
-            Command::PinRoom { room, upstream, replace, token } => {
-                self.pin_room(revision, *room, upstream, replace.as_ref(), *token)
-            }
+            Command::PinRoom {
+                room,
+                upstream,
+                replace,
+                token,
+            } => self.pin_room(revision, *room, upstream, replace.as_ref(), *token),
             Command::TouchRooms { rooms, token } => self.touch_rooms(rooms, *token),
             Command::ExpireRooms { before } => Ok(self.expire_rooms(*before)),
             Command::SendProviderCall { .. }
@@ -167,13 +214,18 @@ impl State {
             | Command::EndProviderCall { .. } => self.drive_provider_call(&proposal.command),
             Command::BeginDrill { .. } => self.begin_drill(revision, &proposal.command),
             Command::StopDrill { drill, reason } => self.stop_drill(*drill, by, reason),
-            Command::EndDrill { drill, outcome, summary } => self.end_drill(*drill, *outcome, summary),
+            Command::EndDrill {
+                drill,
+                outcome,
+                summary,
+            } => self.end_drill(*drill, *outcome, summary),
             Command::RotateTicketKey { secret } => Ok(self.rotate_ticket_key(now, secret)),
             Command::Redis(command) => self.drive_redis(now, by, command),
             Command::Acme(command) => self.apply_acme(revision, command),
-            Command::SetUpstreamAddresses { upstream, addresses } => {
-                self.set_upstream_addresses(revision, upstream, addresses)
-            }
+            Command::SetUpstreamAddresses {
+                upstream,
+                addresses,
+            } => self.set_upstream_addresses(revision, upstream, addresses),
             Command::WithdrawCertificate { serial, reason } => {
                 self.withdraw_certificate(now, by, serial, reason)
             }

@@ -8,8 +8,8 @@ use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision,
-    RoomKey, UpstreamName,
+    DrillId, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
+    Revision, RoomKey, UpstreamName,
 };
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
@@ -24,8 +24,8 @@ use crate::state::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::state::shared_map::change_all;
 use crate::state::ticket_keys::{TicketKey, TicketSecret};
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
-    State, Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause,
+    Pin, State, Verdict, VerdictRecord,
 };
 use crate::time::WallTime;
 use crate::timing::{LeaseBound, Profile};
@@ -75,7 +75,12 @@ fn request() -> impl Strategy<Value = RequestId> {
 }
 
 fn verdict() -> impl Strategy<Value = Verdict> {
-    select(vec![Verdict::Unknown, Verdict::Healthy, Verdict::Unhealthy, Verdict::Draining])
+    select(vec![
+        Verdict::Unknown,
+        Verdict::Healthy,
+        Verdict::Unhealthy,
+        Verdict::Draining,
+    ])
 }
 
 fn kind() -> impl Strategy<Value = OperationKind> {
@@ -106,15 +111,28 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn step_result() -> impl Strategy<Value = StepResult> {
-    select(vec![StepResult::Done, StepResult::Skipped, StepResult::TimedOut])
+    select(vec![
+        StepResult::Done,
+        StepResult::Skipped,
+        StepResult::TimedOut,
+    ])
 }
 
 fn fence() -> impl Strategy<Value = Fence> {
-    select(vec![Fence::NoOwner, Fence::Released, Fence::LeaseEnded, Fence::Attested])
+    select(vec![
+        Fence::NoOwner,
+        Fence::Released,
+        Fence::LeaseEnded,
+        Fence::Attested,
+    ])
 }
 
 fn outcome() -> impl Strategy<Value = Outcome> {
-    select(vec![Outcome::Verified, Outcome::Unverified, Outcome::Aborted])
+    select(vec![
+        Outcome::Verified,
+        Outcome::Unverified,
+        Outcome::Aborted,
+    ])
 }
 
 fn rules() -> impl Strategy<Value = Vec<SafetyRule>> {
@@ -127,12 +145,17 @@ fn duration() -> impl Strategy<Value = HumanDuration> {
 }
 
 fn node_spec() -> impl Strategy<Value = NodeSpec> {
-    (0..5_usize, any::<u64>(), vec((address(), any::<u16>()), 0..3)).prop_map(|(like, id, http)| NodeSpec {
-        id: NodeId(id),
-        https: http.iter().skip(1).map(|at| (*at).into()).collect(),
-        http: http.into_iter().map(Into::into).collect(),
-        ..samples::spec().nodes[like].clone()
-    })
+    (
+        0..5_usize,
+        any::<u64>(),
+        vec((address(), any::<u16>()), 0..3),
+    )
+        .prop_map(|(like, id, http)| NodeSpec {
+            id: NodeId(id),
+            https: http.iter().skip(1).map(|at| (*at).into()).collect(),
+            http: http.into_iter().map(Into::into).collect(),
+            ..samples::spec().nodes[like].clone()
+        })
 }
 
 fn spec() -> impl Strategy<Value = Arc<ClusterSpec>> {
@@ -158,19 +181,36 @@ fn spec() -> impl Strategy<Value = Arc<ClusterSpec>> {
 
 fn owner() -> impl Strategy<Value = Owner> {
     (node(), incarnation(), token(), wall(), any::<bool>()).prop_map(
-        |(node, incarnation, token, since, revoked)| Owner { node, incarnation, token, since, revoked },
+        |(node, incarnation, token, since, revoked)| Owner {
+            node,
+            incarnation,
+            token,
+            since,
+            revoked,
+        },
     )
 }
 
 fn step_record() -> impl Strategy<Value = StepRecord> {
-    (step(), wall(), of((wall(), step_result())), text())
-        .prop_map(|(step, started, finished, detail)| StepRecord { step, started, finished, detail })
+    (step(), wall(), of((wall(), step_result())), text()).prop_map(
+        |(step, started, finished, detail)| StepRecord {
+            step,
+            started,
+            finished,
+            detail,
+        },
+    )
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
     let what = (operation_id(), ip(), kind(), reason(), texts());
     let who = (of(owner()), node(), incarnation(), text(), rules());
-    let how = (of(fence()), of(token()), vec(step_record(), 0..4), of((wall(), outcome())));
+    let how = (
+        of(fence()),
+        of(token()),
+        vec(step_record(), 0..4),
+        of((wall(), outcome())),
+    );
     (what, who, how).prop_map(|(what, who, how)| Operation {
         id: what.0,
         ip: what.1,
@@ -200,21 +240,28 @@ fn new_verdict() -> impl Strategy<Value = NewVerdict> {
 
 fn journal_command() -> BoxedStrategy<Command> {
     prop_oneof![
-        ((ip(), kind(), reason(), texts()), of(token()), node(), incarnation(), rules()).prop_map(
-            |((ip, kind, reason, evidence), from, target, target_incarnation, overrides)| {
-                Command::BeginOperation {
-                    ip,
-                    kind,
-                    reason,
-                    evidence,
-                    from,
-                    target,
-                    target_incarnation,
-                    detection: Duration::ZERO,
-                    overrides,
+        (
+            (ip(), kind(), reason(), texts()),
+            of(token()),
+            node(),
+            incarnation(),
+            rules()
+        )
+            .prop_map(
+                |((ip, kind, reason, evidence), from, target, target_incarnation, overrides)| {
+                    Command::BeginOperation {
+                        ip,
+                        kind,
+                        reason,
+                        evidence,
+                        from,
+                        target,
+                        target_incarnation,
+                        detection: Duration::ZERO,
+                        overrides,
+                    }
                 }
-            }
-        ),
+            ),
         (ip(), operation_id(), step()).prop_map(|(ip, operation, step)| Command::StartStep {
             ip,
             operation,
@@ -230,7 +277,12 @@ fn journal_command() -> BoxedStrategy<Command> {
             }
         ),
         (ip(), operation_id(), fence(), text()).prop_map(|(ip, operation, fence, detail)| {
-            Command::CompleteFence { ip, operation, fence, detail }
+            Command::CompleteFence {
+                ip,
+                operation,
+                fence,
+                detail,
+            }
         }),
         (ip(), operation_id()).prop_map(|(ip, operation)| Command::Assign { ip, operation }),
         (ip(), operation_id(), node(), incarnation(), text()).prop_map(
@@ -242,15 +294,19 @@ fn journal_command() -> BoxedStrategy<Command> {
                 detail
             }
         ),
-        (ip(), operation_id(), outcome()).prop_map(|(ip, operation, outcome)| Command::CloseOperation {
-            ip,
-            operation,
-            outcome
+        (ip(), operation_id(), outcome()).prop_map(|(ip, operation, outcome)| {
+            Command::CloseOperation {
+                ip,
+                operation,
+                outcome,
+            }
         }),
-        (ip(), operation_id(), text()).prop_map(|(ip, operation, detail)| Command::AbortOperation {
-            ip,
-            operation,
-            detail
+        (ip(), operation_id(), text()).prop_map(|(ip, operation, detail)| {
+            Command::AbortOperation {
+                ip,
+                operation,
+                detail,
+            }
         }),
     ]
     .boxed()
@@ -261,17 +317,34 @@ fn other_command() -> BoxedStrategy<Command> {
         spec().prop_map(|spec| Command::ApplySpec { spec }),
         node_spec().prop_map(|node| Command::PutNode { node }),
         node().prop_map(|node| Command::RetireNode { node }),
-        (0..=Format::NEWEST.0).prop_map(|number| Command::RaiseFormat { format: Format(number) }),
-        (node(), incarnation(), format(), text()).prop_map(|(node, incarnation, format_max, version)| {
-            Command::RecordIncarnation { node, incarnation, format_max, version }
+        (0..=Format::NEWEST.0).prop_map(|number| Command::RaiseFormat {
+            format: Format(number)
         }),
+        (node(), incarnation(), format(), text()).prop_map(
+            |(node, incarnation, format_max, version)| {
+                Command::RecordIncarnation {
+                    node,
+                    incarnation,
+                    format_max,
+                    version,
+                }
+            }
+        ),
         vec(new_verdict(), 0..3).prop_map(|verdicts| Command::SetVerdicts { verdicts }),
-        (upstream(), any::<bool>(), of(wall()))
-            .prop_map(|(upstream, draining, deadline)| Command::SetDrain { upstream, draining, deadline }),
+        (upstream(), any::<bool>(), of(wall())).prop_map(|(upstream, draining, deadline)| {
+            Command::SetDrain {
+                upstream,
+                draining,
+                deadline,
+            }
+        }),
         (wall(), text()).prop_map(|(until, reason)| Command::Pause { until, reason }),
         any::<bool>().prop_map(|expired| Command::Resume { expired }),
         Just(Command::ResetBreaker),
-        any::<(u64, u64)>().prop_map(|(after, to)| Command::CorrectClock { after, to: WallTime(to) }),
+        any::<(u64, u64)>().prop_map(|(after, to)| Command::CorrectClock {
+            after,
+            to: WallTime(to)
+        }),
         ticket_secret().prop_map(|secret| Command::RotateTicketKey { secret }),
         (any::<u64>(), text()).prop_map(|(generation, statement)| Command::RaiseGeneration {
             generation: Generation(generation),
@@ -279,10 +352,18 @@ fn other_command() -> BoxedStrategy<Command> {
         }),
         (node(), vec((upstream(), address(), token()), 0..3))
             .prop_map(|(by, announced)| Command::RecordAnnounced { by, announced }),
-        (room(), upstream(), of(upstream()), token()).prop_map(|(room, upstream, replace, token)| {
-            Command::PinRoom { room, upstream, replace, token }
-        }),
-        (vec(room(), 0..4), token()).prop_map(|(rooms, token)| Command::TouchRooms { rooms, token }),
+        (room(), upstream(), of(upstream()), token()).prop_map(
+            |(room, upstream, replace, token)| {
+                Command::PinRoom {
+                    room,
+                    upstream,
+                    replace,
+                    token,
+                }
+            }
+        ),
+        (vec(room(), 0..4), token())
+            .prop_map(|(rooms, token)| Command::TouchRooms { rooms, token }),
         wall().prop_map(|before| Command::ExpireRooms { before }),
         provider_call_command(),
         drill_command(),
@@ -304,14 +385,29 @@ fn drill_outcome() -> impl Strategy<Value = DrillOutcome> {
 fn drill_command() -> BoxedStrategy<Command> {
     prop_oneof![
         running_drill().prop_map(|drill| {
-            let RunningDrill { name, by, runner, incarnation, until, .. } = drill;
-            Command::BeginDrill { name, by, runner, incarnation, until }
+            let RunningDrill {
+                name,
+                by,
+                runner,
+                incarnation,
+                until,
+                ..
+            } = drill;
+            Command::BeginDrill {
+                name,
+                by,
+                runner,
+                incarnation,
+                until,
+            }
         }),
         (drill_id(), text()).prop_map(|(drill, reason)| Command::StopDrill { drill, reason }),
-        (drill_id(), drill_outcome(), text()).prop_map(|(drill, outcome, summary)| Command::EndDrill {
-            drill,
-            outcome,
-            summary
+        (drill_id(), drill_outcome(), text()).prop_map(|(drill, outcome, summary)| {
+            Command::EndDrill {
+                drill,
+                outcome,
+                summary,
+            }
         }),
     ]
     .boxed()
@@ -319,33 +415,49 @@ fn drill_command() -> BoxedStrategy<Command> {
 
 fn running_drill() -> impl Strategy<Value = RunningDrill> {
     let stop = (text(), text()).prop_map(|(by, reason)| DrillStop { by, reason });
-    ((drill_id(), text(), text()), node(), incarnation(), wall(), wall(), of(stop)).prop_map(
-        |((id, name, by), runner, incarnation, since, until, stop)| RunningDrill {
-            id,
-            name,
-            by,
-            runner,
-            incarnation,
-            since,
-            until,
-            stop,
-        },
+    (
+        (drill_id(), text(), text()),
+        node(),
+        incarnation(),
+        wall(),
+        wall(),
+        of(stop),
     )
+        .prop_map(
+            |((id, name, by), runner, incarnation, since, until, stop)| RunningDrill {
+                id,
+                name,
+                by,
+                runner,
+                incarnation,
+                since,
+                until,
+                stop,
+            },
+        )
 }
 
 fn drill_record() -> impl Strategy<Value = DrillRecord> {
-    ((drill_id(), text(), text()), node(), wall(), wall(), drill_outcome(), text()).prop_map(
-        |((id, name, by), runner, since, ended, outcome, summary)| DrillRecord {
-            id,
-            name,
-            by,
-            runner,
-            since,
-            ended,
-            outcome,
-            summary,
-        },
+    (
+        (drill_id(), text(), text()),
+        node(),
+        wall(),
+        wall(),
+        drill_outcome(),
+        text(),
     )
+        .prop_map(
+            |((id, name, by), runner, since, ended, outcome, summary)| DrillRecord {
+                id,
+                name,
+                by,
+                runner,
+                since,
+                ended,
+                outcome,
+                summary,
+            },
+        )
 }
 
 fn provider_call_id() -> impl Strategy<Value = ProviderCallId> {
@@ -355,8 +467,22 @@ fn provider_call_id() -> impl Strategy<Value = ProviderCallId> {
 fn provider_call_command() -> BoxedStrategy<Command> {
     prop_oneof![
         (ip(), provider_call()).prop_map(|(ip, call)| {
-            let ProviderCall { by, incarnation, token, to, timeout, .. } = call;
-            Command::SendProviderCall { ip, by, incarnation, token, to, timeout }
+            let ProviderCall {
+                by,
+                incarnation,
+                token,
+                to,
+                timeout,
+                ..
+            } = call;
+            Command::SendProviderCall {
+                ip,
+                by,
+                incarnation,
+                token,
+                to,
+                timeout,
+            }
         }),
         (ip(), provider_call_id()).prop_map(|(ip, call)| Command::RecallProviderCall { ip, call }),
         (ip(), provider_call_id(), select(PROVIDER_CALL_OUTCOMES))
@@ -405,24 +531,36 @@ pub(crate) fn proposal() -> impl Strategy<Value = Proposal> {
 }
 
 fn node_incarnation() -> impl Strategy<Value = NodeIncarnation> {
-    (incarnation(), format(), text(), wall()).prop_map(|(incarnation, format_max, version, since)| {
-        NodeIncarnation { incarnation, format_max, version, since }
-    })
+    (incarnation(), format(), text(), wall()).prop_map(
+        |(incarnation, format_max, version, since)| NodeIncarnation {
+            incarnation,
+            format_max,
+            version,
+            since,
+        },
+    )
 }
 
 fn floating_ip() -> impl Strategy<Value = FloatingIpState> {
     let calls = (provider_call_id(), of(provider_call()));
-    (any::<u64>(), of(owner()), of(operation()), calls, failed_owners()).prop_map(
-        |(epoch, owner, operation, (last_call, call), failed_owners)| FloatingIpState {
-            epoch: Epoch(epoch),
-            owner,
-            operation,
-            last_call,
-            call,
-            failed_owners,
-            closure: None,
-        },
+    (
+        any::<u64>(),
+        of(owner()),
+        of(operation()),
+        calls,
+        failed_owners(),
     )
+        .prop_map(
+            |(epoch, owner, operation, (last_call, call), failed_owners)| FloatingIpState {
+                epoch: Epoch(epoch),
+                owner,
+                operation,
+                last_call,
+                call,
+                failed_owners,
+                closure: None,
+            },
+        )
 }
 
 fn failed_owners() -> impl Strategy<Value = FailedOwners> {
@@ -457,25 +595,38 @@ fn ticket_key() -> impl Strategy<Value = TicketKey> {
 }
 
 fn earlier_spec() -> impl Strategy<Value = EarlierSpec> {
-    (any::<u64>(), wall(), text(), spec()).prop_map(|(revision, until, replaced_by, spec)| EarlierSpec {
-        revision: Revision(revision),
-        until,
-        replaced_by,
-        spec,
+    (any::<u64>(), wall(), text(), spec()).prop_map(|(revision, until, replaced_by, spec)| {
+        EarlierSpec {
+            revision: Revision(revision),
+            until,
+            replaced_by,
+            spec,
+        }
     })
 }
 
 /// Any state of a format that this program writes.
 pub(crate) fn state() -> impl Strategy<Value = State> {
     let numbers = (any::<[u64; 7]>(), of(spec()));
-    let verdict = (verdict(), wall(), texts()).prop_map(|(health, since, evidence)| VerdictRecord {
-        health,
+    let verdict =
+        (verdict(), wall(), texts()).prop_map(|(health, since, evidence)| VerdictRecord {
+            health,
+            since,
+            evidence,
+        });
+    let drain = (wall(), text(), of(wall())).prop_map(|(since, by, deadline)| Drain {
         since,
-        evidence,
+        by,
+        deadline,
     });
-    let drain = (wall(), text(), of(wall())).prop_map(|(since, by, deadline)| Drain { since, by, deadline });
-    let announced = (address(), token(), wall(), node())
-        .prop_map(|(address, token, since, by)| AnnouncedRecord { address, token, since, by });
+    let announced = (address(), token(), wall(), node()).prop_map(|(address, token, since, by)| {
+        AnnouncedRecord {
+            address,
+            token,
+            since,
+            by,
+        }
+    });
     let pause = (wall(), wall(), text(), text()).prop_map(|(until, since, by, reason)| Pause {
         until,
         since,
@@ -509,7 +660,11 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
     (numbers, tables, rest).prop_map(|((numbers, spec), tables, rest)| {
         in_its_format(State {
             revision: Revision(numbers[0]),
-            format: if numbers[4] % 4 == 0 { Format::FIRST } else { Format::NEWEST },
+            format: if numbers[4] % 4 == 0 {
+                Format::FIRST
+            } else {
+                Format::NEWEST
+            },
             generation: Generation(numbers[1]),
             wall: WallTime(numbers[2]),
             clock_corrections: numbers[6],
@@ -522,7 +677,11 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
                 wait: Duration::from_nanos(numbers[6]),
             },
             nodes: tables.0,
-            retired_names: tables.1.iter().map(|node| (*node, "gone-1".parse().unwrap())).collect(),
+            retired_names: tables
+                .1
+                .iter()
+                .map(|node| (*node, "gone-1".parse().unwrap()))
+                .collect(),
             retired_nodes: tables.1,
             verdicts: tables.2.into(),
             drains: tables.3.into(),
@@ -533,8 +692,16 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             lost_incarnations: rest.5.5.1,
             history: rest.2.into_iter().map(Arc::new).collect(),
             announced: tables.5.into(),
-            sessions: EmbeddedSessions { token: rest.3.0, pins: rest.3.1.into() },
-            requests: Arc::new(rest.4.into_iter().map(|(id, revision)| (id, Revision(revision))).collect()),
+            sessions: EmbeddedSessions {
+                token: rest.3.0,
+                pins: rest.3.1.into(),
+            },
+            requests: Arc::new(
+                rest.4
+                    .into_iter()
+                    .map(|(id, revision)| (id, Revision(revision)))
+                    .collect(),
+            ),
             drill: rest.5.0,
             drills: rest.5.1,
             ticket_keys: rest.5.2,
@@ -549,7 +716,9 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
 /// Removes the data that the state's format does not support.
 fn in_its_format(mut state: State) -> State {
     if state.format < Format::PROVIDER_CALLS {
-        change_all(&mut state.floating_ips, |ip| (ip.last_call, ip.call) = (ProviderCallId(0), None));
+        change_all(&mut state.floating_ips, |ip| {
+            (ip.last_call, ip.call) = (ProviderCallId(0), None)
+        });
     }
     if state.format < Format::DRILLS {
         state.drill = None;
@@ -569,7 +738,9 @@ fn in_its_format(mut state: State) -> State {
         state.pending_spec = None;
         state.spec_settled = Revision(0);
         state.lost_incarnations.clear();
-        change_all(&mut state.floating_ips, |ip| ip.failed_owners = FailedOwners::default());
+        change_all(&mut state.floating_ips, |ip| {
+            ip.failed_owners = FailedOwners::default()
+        });
         state.withdrawn_certificates.clear();
     }
     if state.format < Format::FOUNDING {

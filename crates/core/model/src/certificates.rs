@@ -19,7 +19,9 @@ pub struct CertificateSerial(String);
 
 /// Error for a text that is not a serial number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a serial number: write up to 40 hexadecimal digits, as `twinsite credentials list` prints them")]
+#[error(
+    "not a serial number: write up to 40 hexadecimal digits, as `twinsite credentials list` prints them"
+)]
 pub struct SerialParseError;
 
 impl CertificateSerial {
@@ -71,9 +73,24 @@ mod tests {
         assert_eq!("0a3f00b1".parse(), Ok(serial.clone()));
         assert_eq!(serial.to_string().parse(), Ok(serial));
         let longest = "f".repeat(DIGITS_MAX);
-        assert_eq!(longest.parse::<CertificateSerial>().unwrap().as_str(), longest);
-        for wrong in ["", "0", "00:00", "0x1f", "g1", "1 2", &"f".repeat(DIGITS_MAX + 1)] {
-            assert_eq!(wrong.parse::<CertificateSerial>(), Err(SerialParseError), "{wrong}");
+        assert_eq!(
+            longest.parse::<CertificateSerial>().unwrap().as_str(),
+            longest
+        );
+        for wrong in [
+            "",
+            "0",
+            "00:00",
+            "0x1f",
+            "g1",
+            "1 2",
+            &"f".repeat(DIGITS_MAX + 1),
+        ] {
+            assert_eq!(
+                wrong.parse::<CertificateSerial>(),
+                Err(SerialParseError),
+                "{wrong}"
+            );
         }
     }
 }

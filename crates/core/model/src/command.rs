@@ -5,8 +5,8 @@ use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, RoomKey,
-    Token, UpstreamName,
+    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
+    Revision, RoomKey, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::redis::RedisCommand;
@@ -56,8 +56,11 @@ impl Proposal {
     /// Returns the oldest format that can hold the proposal.
     pub fn required_format(&self) -> Format {
         let has_digest = self.request.as_ref().is_some_and(|id| id.digest.is_some());
-        let of_metadata =
-            if has_digest || !self.preconditions.is_empty() { Format::API } else { Format::FIRST };
+        let of_metadata = if has_digest || !self.preconditions.is_empty() {
+            Format::API
+        } else {
+            Format::FIRST
+        };
         self.command.required_format().max(of_metadata)
     }
 
@@ -140,7 +143,11 @@ pub enum Command {
         detection: Duration,
     },
     /// Records the start of a step.
-    StartStep { ip: FloatingIpName, operation: OperationId, step: Step },
+    StartStep {
+        ip: FloatingIpName,
+        operation: OperationId,
+        step: Step,
+    },
     /// Records the end of a step other than `Fence` and `Move`.
     FinishStep {
         ip: FloatingIpName,
@@ -160,7 +167,10 @@ pub enum Command {
         detail: String,
     },
     /// Gives the target the next token. Refused unless the fence is complete.
-    Assign { ip: FloatingIpName, operation: OperationId },
+    Assign {
+        ip: FloatingIpName,
+        operation: OperationId,
+    },
     /// Changes the target before the token is issued.
     Retarget {
         ip: FloatingIpName,
@@ -247,9 +257,16 @@ pub enum Command {
         timeout: Duration,
     },
     /// Recalls a provider call: if it has not started yet, it must not start.
-    RecallProviderCall { ip: FloatingIpName, call: ProviderCallId },
+    RecallProviderCall {
+        ip: FloatingIpName,
+        call: ProviderCallId,
+    },
     /// Records the end of a provider call.
-    EndProviderCall { ip: FloatingIpName, call: ProviderCallId, end: ProviderCallOutcome },
+    EndProviderCall {
+        ip: FloatingIpName,
+        call: ProviderCallId,
+        end: ProviderCallOutcome,
+    },
     /// Begins a drill on this cluster. Rejected while a drill would interfere with other work.
     BeginDrill {
         /// The scenario's name.
@@ -305,7 +322,10 @@ pub enum Command {
     /// Records the start or the end of outages.
     RecordOutages { outages: Vec<Outage> },
     /// Replaces the specification, and begins a trial of this length.
-    TrySpec { spec: Arc<ClusterSpec>, duration: Duration },
+    TrySpec {
+        spec: Arc<ClusterSpec>,
+        duration: Duration,
+    },
     /// Makes a second entrance refuse its clients.
     CloseEntrance {
         ip: FloatingIpName,
@@ -352,12 +372,19 @@ impl Command {
             Self::SendProviderCall { .. }
             | Self::RecallProviderCall { .. }
             | Self::EndProviderCall { .. } => Format::PROVIDER_CALLS,
-            Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => Format::DRILLS,
+            Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => {
+                Format::DRILLS
+            }
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
-            Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => Format::FOUNDING,
+            Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => {
+                Format::FOUNDING
+            }
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
-            Self::BeginOperation { reason: Reason::OperatorClose, .. }
+            Self::BeginOperation {
+                reason: Reason::OperatorClose,
+                ..
+            }
             | Self::RecordOutages { .. }
             | Self::CloseEntrance { .. }
             | Self::OpenEntrance { .. }
@@ -366,7 +393,9 @@ impl Command {
             Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
-            Self::BeginOperation { overrides, .. } if overrides.contains(&SafetyRule::ProviderReady) => {
+            Self::BeginOperation { overrides, .. }
+                if overrides.contains(&SafetyRule::ProviderReady) =>
+            {
                 Format::TWO_SITES
             }
             // A late member with an older program must stop at this entry, because it would refuse it.

@@ -24,6 +24,9 @@ pub struct DialMap(pub Vec<DialRule>);
 impl DialMap {
     /// The address to dial for an agreed address.
     pub fn resolve(&self, to: SocketAddr) -> SocketAddr {
-        self.0.iter().find_map(|rule| rule.via.translate(&rule.prefix, to)).unwrap_or(to)
+        self.0
+            .iter()
+            .find_map(|rule| rule.via.translate(&rule.prefix, to))
+            .unwrap_or(to)
     }
 }

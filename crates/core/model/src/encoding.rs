@@ -93,13 +93,19 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
 pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
     if message.request_id.is_none() && !message.request_digest.is_empty() {
-        return Err(DecodeError::invalid("request_digest", "there is no request id"));
+        return Err(DecodeError::invalid(
+            "request_digest",
+            "there is no request id",
+        ));
     }
     let proposal = Proposal {
         command: read_command(message.command)?,
         at: WallTime(message.at_ms),
         by: message.by,
-        request: message.request_id.map(|id| request::read_id(id, &message.request_digest)).transpose()?,
+        request: message
+            .request_id
+            .map(|id| request::read_id(id, &message.request_digest))
+            .transpose()?,
         expected_revision: message.expected_revision.map(Revision),
         preconditions: message
             .preconditions
@@ -108,7 +114,10 @@ pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, Deco
             .collect::<Result<_, _>>()?,
     };
     if proposal.required_format() > format {
-        return Err(DecodeError::invalid("command", "it needs a newer format than the header names"));
+        return Err(DecodeError::invalid(
+            "command",
+            "it needs a newer format than the header names",
+        ));
     }
     Ok(proposal)
 }
@@ -129,7 +138,10 @@ pub fn decode_state_as(bytes: &[u8], newest: Format) -> Result<State, DecodeErro
     if state.format == format {
         Ok(state)
     } else {
-        Err(DecodeError::invalid("format", "the header and the state name different formats"))
+        Err(DecodeError::invalid(
+            "format",
+            "the header and the state name different formats",
+        ))
     }
 }
 
@@ -153,13 +165,20 @@ fn without_header<M: Message + Default>(
     newest: Format,
 ) -> Result<(Format, M), DecodeError> {
     if bytes.len() > kind.bytes_max() {
-        return Err(DecodeError::TooLarge { bytes: bytes.len(), max: kind.bytes_max() });
+        return Err(DecodeError::TooLarge {
+            bytes: bytes.len(),
+            max: kind.bytes_max(),
+        });
     }
     let [first, second, high, low, body @ ..] = bytes else {
-        return Err(DecodeError::NotThis { expected: kind.word() });
+        return Err(DecodeError::NotThis {
+            expected: kind.word(),
+        });
     };
     if [*first, *second] != kind.letters() {
-        return Err(DecodeError::NotThis { expected: kind.word() });
+        return Err(DecodeError::NotThis {
+            expected: kind.word(),
+        });
     }
     let format = Format(u32::from(u16::from_be_bytes([*high, *low])));
     if format > newest {
@@ -173,7 +192,9 @@ fn without_header<M: Message + Default>(
     if message.encoded_len() == body.len() {
         Ok((format, message))
     } else {
-        Err(DecodeError::newer("a command or a field that this program does not know".to_owned()))
+        Err(DecodeError::newer(
+            "a command or a field that this program does not know".to_owned(),
+        ))
     }
 }
 

@@ -5,8 +5,8 @@ use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RoomKey, Token,
-    UpstreamName,
+    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RoomKey,
+    Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::redis::{RedisLoss, RedisMode};
@@ -148,10 +148,7 @@ pub enum Event {
         fence: Fence,
     },
     /// An address has a new owner.
-    OwnerChanged {
-        ip: FloatingIpName,
-        owner: Owner,
-    },
+    OwnerChanged { ip: FloatingIpName, owner: Owner },
     /// A move ended.
     OperationEnded {
         ip: FloatingIpName,
@@ -271,9 +268,7 @@ pub enum Event {
         loss: Option<RedisLoss>,
     },
     /// The write mode of the primary Redis changed.
-    RedisModeSet {
-        mode: RedisMode,
-    },
+    RedisModeSet { mode: RedisMode },
 }
 
 impl Event {
@@ -303,16 +298,31 @@ pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
         Event::RedisGivenUp { to: Some(to), why } => {
             format!("the primary Redis is moving to {}: {why}", name(*to))
         }
-        Event::RedisGivenUp { to: None, why } => format!("the primary Redis is being replaced: {why}"),
-        Event::RedisFenced { token } => format!("the primary Redis of {token} is not in use any more"),
-        Event::RedisAppointed { node, token, mode, loss } => {
+        Event::RedisGivenUp { to: None, why } => {
+            format!("the primary Redis is being replaced: {why}")
+        }
+        Event::RedisFenced { token } => {
+            format!("the primary Redis of {token} is not in use any more")
+        }
+        Event::RedisAppointed {
+            node,
+            token,
+            mode,
+            loss,
+        } => {
             let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
-            format!("the Redis beside {} is primary ({token}, {}){loss}", name(*node), mode.as_str())
+            format!(
+                "the Redis beside {} is primary ({token}, {}){loss}",
+                name(*node),
+                mode.as_str()
+            )
         }
-        Event::RedisModeSet { mode: RedisMode::Paired } => {
-            "Redis accepts writes with a replica only".to_owned()
-        }
-        Event::RedisModeSet { mode: RedisMode::Solo } => "Redis accepts writes without a replica".to_owned(),
+        Event::RedisModeSet {
+            mode: RedisMode::Paired,
+        } => "Redis accepts writes with a replica only".to_owned(),
+        Event::RedisModeSet {
+            mode: RedisMode::Solo,
+        } => "Redis accepts writes without a replica".to_owned(),
         _ => return None,
     })
 }

@@ -23,11 +23,15 @@ fn check_name(given: &str) -> Result<(), NameError> {
     let well_formed = !bytes.is_empty()
         && bytes.len() <= NAME_LENGTH_MAX
         && bytes[0] != b'-'
-        && bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-');
+        && bytes
+            .iter()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-');
     if well_formed {
         Ok(())
     } else {
-        Err(NameError { given: given.chars().take(NAME_LENGTH_MAX + 1).collect() })
+        Err(NameError {
+            given: given.chars().take(NAME_LENGTH_MAX + 1).collect(),
+        })
     }
 }
 
@@ -158,11 +162,15 @@ impl InterfaceName {
             && name.len() <= INTERFACE_NAME_LENGTH_MAX
             && name != "."
             && name != ".."
-            && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/' && byte != b':');
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && byte != b'/' && byte != b':');
         if well_formed {
             Ok(Self(name))
         } else {
-            Err(InterfaceNameError { given: name.chars().take(INTERFACE_NAME_LENGTH_MAX + 1).collect() })
+            Err(InterfaceNameError {
+                given: name.chars().take(INTERFACE_NAME_LENGTH_MAX + 1).collect(),
+            })
         }
     }
 
@@ -267,7 +275,10 @@ pub struct Token {
 impl Token {
     /// A token from its two numbers.
     pub const fn new(generation: u64, epoch: u64) -> Self {
-        Self { generation: Generation(generation), epoch: Epoch(epoch) }
+        Self {
+            generation: Generation(generation),
+            epoch: Epoch(epoch),
+        }
     }
 }
 
@@ -287,7 +298,10 @@ impl FromStr for Token {
     fn from_str(s: &str) -> Result<Self, TokenError> {
         let bad = || TokenError(s.chars().take(40).collect());
         let (generation, epoch) = s.split_once('.').ok_or_else(bad)?;
-        Ok(Self::new(generation.parse().map_err(|_| bad())?, epoch.parse().map_err(|_| bad())?))
+        Ok(Self::new(
+            generation.parse().map_err(|_| bad())?,
+            epoch.parse().map_err(|_| bad())?,
+        ))
     }
 }
 

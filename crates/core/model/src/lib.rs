@@ -33,9 +33,9 @@ pub use drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 pub use event::Event;
 pub use format::Format;
 pub use ids::{
-    CertificateName, ClusterName, DrillId, Epoch, FloatingIpName, Generation, HardwareAddress, Incarnation,
-    InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName, ProviderCallId, Revision, RoomKey,
-    RouteName, SiteName, Token, UpstreamName,
+    CertificateName, ClusterName, DrillId, Epoch, FloatingIpName, Generation, HardwareAddress,
+    Incarnation, InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName,
+    ProviderCallId, Revision, RoomKey, RouteName, SiteName, Token, UpstreamName,
 };
 pub use move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use operation::{
@@ -43,7 +43,8 @@ pub use operation::{
 };
 pub use principal::{Principal, Role};
 pub use redis::{
-    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
+    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
+    RedisSwitch,
 };
 pub use request::{CallDigest, Precondition, RequestId, StateObject};
 pub use spec::ClusterSpec;

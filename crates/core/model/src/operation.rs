@@ -127,8 +127,15 @@ pub enum Step {
 
 impl Step {
     /// All steps in order.
-    pub const ALL: [Self; 7] =
-        [Self::Decide, Self::Drain, Self::Fence, Self::Move, Self::Observe, Self::Announce, Self::Verify];
+    pub const ALL: [Self; 7] = [
+        Self::Decide,
+        Self::Drain,
+        Self::Fence,
+        Self::Move,
+        Self::Observe,
+        Self::Announce,
+        Self::Verify,
+    ];
 
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
@@ -303,7 +310,9 @@ impl Operation {
             Outcome::Unverified => StepResult::TimedOut,
             Outcome::Aborted => StepResult::Skipped,
         };
-        record.finished.or(self.ended.map(|(at, outcome)| (at, result(outcome))))
+        record
+            .finished
+            .or(self.ended.map(|(at, outcome)| (at, result(outcome))))
     }
 
     /// Whether an operator or a policy chose the time of the move. That includes a graceful stop of the owner.
@@ -323,6 +332,9 @@ impl Operation {
 
     /// The step under way: the first that has begun and not ended.
     pub fn current(&self) -> Option<Step> {
-        self.steps.iter().find(|record| record.finished.is_none()).map(|record| record.step)
+        self.steps
+            .iter()
+            .find(|record| record.finished.is_none())
+            .map(|record| record.step)
     }
 }

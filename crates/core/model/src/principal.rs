@@ -44,7 +44,10 @@ pub struct UnknownRole;
 impl FromStr for Role {
     type Err = UnknownRole;
     fn from_str(name: &str) -> Result<Self, UnknownRole> {
-        Self::ALL.into_iter().find(|role| role.as_str() == name).ok_or(UnknownRole)
+        Self::ALL
+            .into_iter()
+            .find(|role| role.as_str() == name)
+            .ok_or(UnknownRole)
     }
 }
 
@@ -68,7 +71,9 @@ impl Principal {
 
     /// Parses a certificate's URI name; `None` if it is not a subject of this cluster.
     pub fn of_uri(cluster: &ClusterName, uri: &str) -> Option<Self> {
-        let (kind, name) = uri.strip_prefix(&format!("twinsite://{cluster}/"))?.split_once('/')?;
+        let (kind, name) = uri
+            .strip_prefix(&format!("twinsite://{cluster}/"))?
+            .split_once('/')?;
         let holder = match kind {
             "node" => Self::Node(NodeId(name.parse().ok()?)),
             role => Self::Person(role.parse().ok()?, PersonName::new(name).ok()?),
@@ -105,11 +110,26 @@ mod tests {
         let meet = ClusterName::new("meet").unwrap();
         let ada = PersonName::new("ada").unwrap();
         for (holder, uri, display) in [
-            (Principal::Node(NodeId(3)), "twinsite://meet/node/3", "node 3"),
-            (Principal::Person(Role::Admin, ada.clone()), "twinsite://meet/admin/ada", "admin ada"),
-            (Principal::Person(Role::Viewer, ada), "twinsite://meet/viewer/ada", "viewer ada"),
+            (
+                Principal::Node(NodeId(3)),
+                "twinsite://meet/node/3",
+                "node 3",
+            ),
+            (
+                Principal::Person(Role::Admin, ada.clone()),
+                "twinsite://meet/admin/ada",
+                "admin ada",
+            ),
+            (
+                Principal::Person(Role::Viewer, ada),
+                "twinsite://meet/viewer/ada",
+                "viewer ada",
+            ),
         ] {
-            assert_eq!((holder.uri(&meet).as_str(), holder.to_string().as_str()), (uri, display));
+            assert_eq!(
+                (holder.uri(&meet).as_str(), holder.to_string().as_str()),
+                (uri, display)
+            );
             assert_eq!(Principal::of_uri(&meet, uri), Some(holder));
         }
         for wrong in [
@@ -129,6 +149,9 @@ mod tests {
     #[test]
     fn roles_are_ordered_by_privilege() {
         assert!(Role::Viewer < Role::Operator && Role::Operator < Role::Admin);
-        assert_eq!(Role::ALL.map(|role| role.as_str().parse()), Role::ALL.map(Ok));
+        assert_eq!(
+            Role::ALL.map(|role| role.as_str().parse()),
+            Role::ALL.map(Ok)
+        );
     }
 }

@@ -127,7 +127,11 @@ impl fmt::Display for RedisLoss {
         match (self.last, self.bytes) {
             (None, _) => f.write_str("an unknown number of writes"),
             (Some(last), 0) => write!(f, "the last {} ms", last.as_millis()),
-            (Some(last), bytes) => write!(f, "the last {} ms, and {bytes} bytes before", last.as_millis()),
+            (Some(last), bytes) => write!(
+                f,
+                "the last {} ms, and {bytes} bytes before",
+                last.as_millis()
+            ),
         }
     }
 }

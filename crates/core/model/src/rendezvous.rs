@@ -40,7 +40,10 @@ pub fn choose<'a, T>(
     highest(candidates, |candidate| score(address(candidate), key))
 }
 
-fn highest<T, S: PartialOrd>(candidates: impl IntoIterator<Item = T>, score: impl Fn(&T) -> S) -> Option<T> {
+fn highest<T, S: PartialOrd>(
+    candidates: impl IntoIterator<Item = T>,
+    score: impl Fn(&T) -> S,
+) -> Option<T> {
     let mut best: Option<(S, T)> = None;
     for candidate in candidates {
         let candidate_score = score(&candidate);
@@ -57,7 +60,9 @@ mod tests {
 
     fn place(addresses: &[&'static str], ip: &str) -> usize {
         let numbered = addresses.iter().enumerate();
-        choose(numbered, |(_, address)| address, ip.as_bytes()).map(|(index, _)| index).unwrap()
+        choose(numbered, |(_, address)| address, ip.as_bytes())
+            .map(|(index, _)| index)
+            .unwrap()
     }
 
     /// The vectors of Caddy's own test of `ip_hash`, and three with the addresses of the meeting service.
@@ -68,7 +73,11 @@ mod tests {
         assert_eq!(place(&plain, "172.0.0.2"), 1);
         assert_eq!(place(&plain, "172.0.0.3"), 0);
         assert_eq!(place(&plain, "172.0.0.4"), 1);
-        let meeting = ["multiparty-1:3443", "multiparty-2:3443", "multiparty-3:3443"];
+        let meeting = [
+            "multiparty-1:3443",
+            "multiparty-2:3443",
+            "multiparty-3:3443",
+        ];
         assert_eq!(place(&meeting, "192.0.2.10"), 1);
         assert_eq!(place(&meeting, "198.51.100.7"), 0);
         assert_eq!(place(&meeting, "2001:db8::1"), 1);
@@ -81,10 +90,15 @@ mod tests {
     fn keys_follow_weights_and_move_only_to_the_heavier_upstream() {
         let all = [("a:1", 1), ("b:1", 2), ("c:1", 1)];
         let place = |weights: &[(&'static str, u32)], key: &str| {
-            choose_weighted(weights.to_vec(), |it| *it, key.as_bytes()).unwrap().0
+            choose_weighted(weights.to_vec(), |it| *it, key.as_bytes())
+                .unwrap()
+                .0
         };
-        let count =
-            |name: &str| (0..20_000).filter(|key: &u32| place(&all, &key.to_string()) == name).count();
+        let count = |name: &str| {
+            (0..20_000)
+                .filter(|key: &u32| place(&all, &key.to_string()) == name)
+                .count()
+        };
         for (name, share) in [("a:1", 5_000), ("b:1", 10_000), ("c:1", 5_000)] {
             assert!(count(name).abs_diff(share) < 400, "{name}: {}", count(name));
         }

@@ -19,7 +19,10 @@ impl RequestId {
     /// Wraps an id of 1 to 64 bytes; `None` if it is empty or too long.
     pub fn new(id: impl Into<String>) -> Option<Self> {
         let id = id.into();
-        (!id.is_empty() && id.len() <= Self::LENGTH_MAX).then(|| Self { key: id.into(), digest: None })
+        (!id.is_empty() && id.len() <= Self::LENGTH_MAX).then(|| Self {
+            key: id.into(),
+            digest: None,
+        })
     }
 
     /// Binds the id to one call.
@@ -43,7 +46,9 @@ impl CallDigest {
     pub fn of(caller: &str, method: &str, content: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         for part in [caller.as_bytes(), method.as_bytes(), content] {
-            hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+            hasher
+                .update(&(part.len() as u64).to_be_bytes())
+                .update(part);
         }
         let mut digest = [0; 16];
         hasher.finalize_xof().fill(&mut digest);
@@ -85,7 +90,13 @@ mod tests {
 
     #[test]
     fn a_digest_separates_its_parts() {
-        assert_eq!(CallDigest::of("ada", "Pause", b"x"), CallDigest::of("ada", "Pause", b"x"));
-        assert_ne!(CallDigest::of("ada", "Pause", b"x"), CallDigest::of("adaP", "ause", b"x"));
+        assert_eq!(
+            CallDigest::of("ada", "Pause", b"x"),
+            CallDigest::of("ada", "Pause", b"x")
+        );
+        assert_ne!(
+            CallDigest::of("ada", "Pause", b"x"),
+            CallDigest::of("adaP", "ause", b"x")
+        );
     }
 }

@@ -16,14 +16,15 @@ use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Generation, Incarnation, InterfaceName, NodeId, OperationId, ProviderCallId, Revision, RoomKey,
-    Token, UpstreamName,
+    DrillId, Generation, Incarnation, InterfaceName, NodeId, OperationId, ProviderCallId, Revision,
+    RoomKey, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::redis::{RedisCommand, RedisIncarnation, RedisLoss, RedisMode};
 use crate::request::RequestId;
 use crate::spec::{
-    ClusterSpec, HumanDuration, OnQuorumUnknown, ProviderKind, RedisServerSpec, ServerName, from_toml,
+    ClusterSpec, HumanDuration, OnQuorumUnknown, ProviderKind, RedisServerSpec, ServerName,
+    from_toml,
 };
 use crate::state::Verdict;
 use crate::state::provider_call::ProviderCallOutcome;
@@ -148,7 +149,8 @@ pub(crate) fn spec() -> ClusterSpec {
 
 /// The sample specification with blocked windows for drills.
 pub(crate) fn spec_with_windows() -> ClusterSpec {
-    let windows = "[drills]\nblocked = [{ days = [\"mon\", \"tue\"], from = \"08:00\", to = \"18:00\" }]\n";
+    let windows =
+        "[drills]\nblocked = [{ days = [\"mon\", \"tue\"], from = \"08:00\", to = \"18:00\" }]\n";
     toml::from_str(&format!("{SPEC}\n{windows}")).unwrap()
 }
 
@@ -216,7 +218,8 @@ protocol = "h2c"
 pub(crate) fn spec_with_routed() -> ClusterSpec {
     let mut spec = spec();
     for (number, node) in spec.nodes.iter_mut().enumerate().take(4) {
-        node.provider_server = Some(ServerName::new(format!("ns300000{number}.ip-203-0-113.eu")).unwrap());
+        node.provider_server =
+            Some(ServerName::new(format!("ns300000{number}.ip-203-0-113.eu")).unwrap());
     }
     let ip = &mut spec.floating_ips[0];
     ip.address = "203.0.113.9".parse().unwrap();
@@ -300,8 +303,18 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
     let room = RoomKey([7; 16]);
     let token = Token::new(1, 7);
     let commands = vec![
-        ("apply-spec", Command::ApplySpec { spec: Arc::new(spec()) }),
-        ("put-node", Command::PutNode { node: spec().nodes[3].clone() }),
+        (
+            "apply-spec",
+            Command::ApplySpec {
+                spec: Arc::new(spec()),
+            },
+        ),
+        (
+            "put-node",
+            Command::PutNode {
+                node: spec().nodes[3].clone(),
+            },
+        ),
         ("retire-node", Command::RetireNode { node: NodeId(4) }),
         ("raise-format", Command::RaiseFormat { format: Format(2) }),
         (
@@ -391,7 +404,14 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 overrides: vec![SafetyRule::ProviderReady],
             },
         ),
-        ("start-step", Command::StartStep { ip: ip(), operation, step: Step::Announce }),
+        (
+            "start-step",
+            Command::StartStep {
+                ip: ip(),
+                operation,
+                step: Step::Announce,
+            },
+        ),
         (
             "finish-step",
             Command::FinishStep {
@@ -411,7 +431,13 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 detail: "W = 3.106 s".to_owned(),
             },
         ),
-        ("assign", Command::Assign { ip: ip(), operation }),
+        (
+            "assign",
+            Command::Assign {
+                ip: ip(),
+                operation,
+            },
+        ),
         (
             "retarget",
             Command::Retarget {
@@ -422,9 +448,29 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 detail: "sbg-1 died".to_owned(),
             },
         ),
-        ("close-operation", Command::CloseOperation { ip: ip(), operation, outcome: Outcome::Unverified }),
-        ("abort-operation", Command::AbortOperation { ip: ip(), operation, detail: "asked to".to_owned() }),
-        ("pause", Command::Pause { until: WallTime(1_800_000_000_001), reason: "kernel update".to_owned() }),
+        (
+            "close-operation",
+            Command::CloseOperation {
+                ip: ip(),
+                operation,
+                outcome: Outcome::Unverified,
+            },
+        ),
+        (
+            "abort-operation",
+            Command::AbortOperation {
+                ip: ip(),
+                operation,
+                detail: "asked to".to_owned(),
+            },
+        ),
+        (
+            "pause",
+            Command::Pause {
+                until: WallTime(1_800_000_000_001),
+                reason: "kernel update".to_owned(),
+            },
+        ),
         ("resume", Command::Resume { expired: true }),
         ("reset-breaker", Command::ResetBreaker),
         (
@@ -440,7 +486,11 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 by: NodeId(1),
                 announced: vec![
                     (upstream("gra-meet-1"), "192.0.2.10".parse().unwrap(), token),
-                    (upstream("gra-meet-2"), "2001:db8::10".parse().unwrap(), token),
+                    (
+                        upstream("gra-meet-2"),
+                        "2001:db8::10".parse().unwrap(),
+                        token,
+                    ),
                 ],
             },
         ),
@@ -453,8 +503,19 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 token,
             },
         ),
-        ("touch-rooms", Command::TouchRooms { rooms: vec![room, RoomKey([8; 16])], token }),
-        ("expire-rooms", Command::ExpireRooms { before: WallTime(1_799_999_999_999) }),
+        (
+            "touch-rooms",
+            Command::TouchRooms {
+                rooms: vec![room, RoomKey([8; 16])],
+                token,
+            },
+        ),
+        (
+            "expire-rooms",
+            Command::ExpireRooms {
+                before: WallTime(1_799_999_999_999),
+            },
+        ),
         (
             "send-errand",
             Command::SendProviderCall {
@@ -468,7 +529,10 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ),
         (
             "recall-errand",
-            Command::RecallProviderCall { ip: "public".parse().unwrap(), call: ProviderCallId(3) },
+            Command::RecallProviderCall {
+                ip: "public".parse().unwrap(),
+                call: ProviderCallId(3),
+            },
         ),
         (
             "end-errand",
@@ -488,7 +552,13 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 until: WallTime(1_800_000_060_000),
             },
         ),
-        ("stop-drill", Command::StopDrill { drill: DrillId(50), reason: "a big meeting begins".to_owned() }),
+        (
+            "stop-drill",
+            Command::StopDrill {
+                drill: DrillId(50),
+                reason: "a big meeting begins".to_owned(),
+            },
+        ),
         (
             "end-drill",
             Command::EndDrill {
@@ -497,17 +567,72 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 summary: "{\"version\":1}".to_owned(),
             },
         ),
-        ("apply-spec-drills", Command::ApplySpec { spec: Arc::new(spec_with_windows()) }),
-        ("apply-spec-routes", Command::ApplySpec { spec: Arc::new(spec_with_routes()) }),
-        ("apply-spec-edge", Command::ApplySpec { spec: Arc::new(spec_with_edge()) }),
-        ("apply-spec-media", Command::ApplySpec { spec: Arc::new(spec_with_media()) }),
-        ("put-node-https", Command::PutNode { node: spec_with_edge().nodes[0].clone() }),
-        ("apply-spec-routed", Command::ApplySpec { spec: Arc::new(spec_with_routed()) }),
-        ("apply-spec-gateway", Command::ApplySpec { spec: Arc::new(spec_with_gateway()) }),
-        ("apply-spec-passwords", Command::ApplySpec { spec: Arc::new(spec_with_passwords()) }),
-        ("put-node-server", Command::PutNode { node: spec_with_routed().nodes[0].clone() }),
-        ("rotate-ticket-key", Command::RotateTicketKey { secret: TicketSecret::new([9; 32]) }),
-        ("apply-spec-redis", Command::ApplySpec { spec: Arc::new(spec_with_redis()) }),
+        (
+            "apply-spec-drills",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_windows()),
+            },
+        ),
+        (
+            "apply-spec-routes",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_routes()),
+            },
+        ),
+        (
+            "apply-spec-edge",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_edge()),
+            },
+        ),
+        (
+            "apply-spec-media",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_media()),
+            },
+        ),
+        (
+            "put-node-https",
+            Command::PutNode {
+                node: spec_with_edge().nodes[0].clone(),
+            },
+        ),
+        (
+            "apply-spec-routed",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_routed()),
+            },
+        ),
+        (
+            "apply-spec-gateway",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_gateway()),
+            },
+        ),
+        (
+            "apply-spec-passwords",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_passwords()),
+            },
+        ),
+        (
+            "put-node-server",
+            Command::PutNode {
+                node: spec_with_routed().nodes[0].clone(),
+            },
+        ),
+        (
+            "rotate-ticket-key",
+            Command::RotateTicketKey {
+                secret: TicketSecret::new([9; 32]),
+            },
+        ),
+        (
+            "apply-spec-redis",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_redis()),
+            },
+        ),
         (
             "begin-redis-switch",
             Command::Redis(RedisCommand::Begin {
@@ -516,7 +641,12 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 why: "asked by anna".to_owned(),
             }),
         ),
-        ("apply-spec-meetings", Command::ApplySpec { spec: Arc::new(spec_with_meetings()) }),
+        (
+            "apply-spec-meetings",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_meetings()),
+            },
+        ),
         ("fence-redis", Command::Redis(RedisCommand::Fence { token })),
         (
             "appoint-redis",
@@ -526,7 +656,10 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 incarnation: RedisIncarnation(77),
                 mode: RedisMode::Solo,
                 permit: Duration::from_millis(1_600),
-                loss: Some(RedisLoss { last: Some(Duration::from_millis(140)), bytes: 1_200 }),
+                loss: Some(RedisLoss {
+                    last: Some(Duration::from_millis(140)),
+                    bytes: 1_200,
+                }),
             }),
         ),
         (
@@ -536,9 +669,26 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 reason: "a stolen laptop".to_owned(),
             },
         ),
-        ("raise-format-17", Command::RaiseFormat { format: Format::EXCLUSIONS }),
-        ("correct-clock", Command::CorrectClock { after: 1, to: WallTime(1_700_000_000_000) }),
-        ("set-redis-mode", Command::Redis(RedisCommand::SetMode { token, mode: RedisMode::Paired })),
+        (
+            "raise-format-17",
+            Command::RaiseFormat {
+                format: Format::EXCLUSIONS,
+            },
+        ),
+        (
+            "correct-clock",
+            Command::CorrectClock {
+                after: 1,
+                to: WallTime(1_700_000_000_000),
+            },
+        ),
+        (
+            "set-redis-mode",
+            Command::Redis(RedisCommand::SetMode {
+                token,
+                mode: RedisMode::Paired,
+            }),
+        ),
     ];
     let proposal = |(name, command)| {
         let proposal = Proposal {

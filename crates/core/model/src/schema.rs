@@ -4,12 +4,12 @@
 pub(crate) mod former_key;
 
 use crate::ids::{
-    CertificateName, ClusterName, FloatingIpName, InterfaceName, NodeName, PersonName, RouteName, SiteName,
-    UpstreamName,
+    CertificateName, ClusterName, FloatingIpName, InterfaceName, NodeName, PersonName, RouteName,
+    SiteName, UpstreamName,
 };
 use crate::spec::{
-    Cidr, DayTime, HeaderName, HumanDuration, PathGlob, Pattern, PortRange, RegexPattern, ServerName,
-    StatusPattern, Template,
+    Cidr, DayTime, HeaderName, HumanDuration, PathGlob, Pattern, PortRange, RegexPattern,
+    ServerName, StatusPattern, Template,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use std::borrow::Cow;

@@ -29,8 +29,8 @@ pub mod validate;
 mod values;
 
 pub use acme::{
-    AcmeCertificateSpec, AcmeSpec, AuthoritySpec, ChallengeKind, DnsProviderKind, ExternalAccountSpec,
-    KeyType, LETS_ENCRYPT, is_public_host,
+    AcmeCertificateSpec, AcmeSpec, AuthoritySpec, ChallengeKind, DnsProviderKind,
+    ExternalAccountSpec, KeyType, LETS_ENCRYPT, is_public_host,
 };
 pub use certificate::CertificateSpec;
 pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
@@ -50,11 +50,15 @@ pub use routes::conditions::MatchSpec;
 pub use routes::error_page::ErrorPageSpec;
 pub use routes::files::{FileCondition, FileEncoding, FilesSpec};
 pub use routes::headers::{HeaderEdits, HeaderName, HeaderNameError, HeaderReplacement};
-pub use routes::path::{PathGlob, PathGlobError, clean_path, fold_case, matches_wildcards, normalize_path};
+pub use routes::path::{
+    PathGlob, PathGlobError, clean_path, fold_case, matches_wildcards, normalize_path,
+};
 pub use routes::pattern::{Pattern, PatternError};
 pub use routes::regex::{RegexError, RegexPattern};
 pub use routes::rewrite::{RewriteAction, RewriteSpec};
-pub use routes::route::{Balance, Compression, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky};
+pub use routes::route::{
+    Balance, Compression, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky,
+};
 pub use routes::template::{Part, Template, TemplateError, Variable};
 pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
 pub use sessions::{SessionStoreKind, SessionsSpec};
@@ -168,7 +172,11 @@ impl ClusterSpec {
             Format::RECORDS
         } else if self.is_of_format_15() {
             Format::GATEWAY
-        } else if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_14) {
+        } else if self
+            .floating_ips
+            .iter()
+            .any(FloatingIpSpec::is_of_format_14)
+        {
             Format::FOUNDING
         } else if self.nodes.len() > NODES_BEFORE_SCALE {
             Format::SCALE
@@ -189,7 +197,8 @@ impl ClusterSpec {
             Format::TWO_SITES
         } else if self.is_of_format_6() {
             Format::EDGE
-        } else if self.routes.iter().any(RouteSpec::is_of_format_5) || !self.proxy.trusted_proxies.is_empty()
+        } else if self.routes.iter().any(RouteSpec::is_of_format_5)
+            || !self.proxy.trusted_proxies.is_empty()
         {
             Format::ROUTES
         } else if !self.drills.is_default() {
@@ -202,14 +211,22 @@ impl ClusterSpec {
     /// Whether it uses a setting of [`Format::EXCLUSIONS`].
     fn is_of_format_17(&self) -> bool {
         self.profile == Profile::Region
-            || self.floating_ips.iter().any(FloatingIpSpec::is_of_format_17)
+            || self
+                .floating_ips
+                .iter()
+                .any(FloatingIpSpec::is_of_format_17)
             || !self.tcp_routes.is_empty()
-            || self.upstreams.iter().any(|upstream| upstream.is_tcp() || upstream.health.protocol.is_some())
+            || self
+                .upstreams
+                .iter()
+                .any(|upstream| upstream.is_tcp() || upstream.health.protocol.is_some())
     }
 
     /// Whether it uses a setting of [`Format::GATEWAY`].
     fn is_of_format_15(&self) -> bool {
-        self.routes.iter().any(|route| route.basic_auth.is_some() || !route.error_pages.is_empty())
+        self.routes
+            .iter()
+            .any(|route| route.basic_auth.is_some() || !route.error_pages.is_empty())
             || self.upstreams.iter().any(UpstreamSpec::is_of_format_15)
             || upstream::address_holders(&self.upstreams).count() < self.upstreams.len()
     }
@@ -224,16 +241,28 @@ impl ClusterSpec {
     /// Whether it uses a setting of [`Format::MEETINGS`].
     fn is_of_format_10(&self) -> bool {
         self.health.is_of_format_10()
-            || self.upstreams.iter().any(|upstream| !upstream.health.is_empty())
-            || self.routes.iter().any(|route| route.sticky.is_some() || route.room_path.is_some())
+            || self
+                .upstreams
+                .iter()
+                .any(|upstream| !upstream.health.is_empty())
+            || self
+                .routes
+                .iter()
+                .any(|route| route.sticky.is_some() || route.room_path.is_some())
     }
 
     /// Whether it uses a setting of [`Format::TWO_SITES`].
     fn is_of_format_7(&self) -> bool {
         !self.media.is_default()
-            || self.nodes.iter().any(|node| node.required_format() == Format::TWO_SITES)
+            || self
+                .nodes
+                .iter()
+                .any(|node| node.required_format() == Format::TWO_SITES)
             || self.floating_ips.iter().any(FloatingIpSpec::is_of_format_7)
-            || self.upstreams.iter().any(|upstream| upstream.media_ports.is_some())
+            || self
+                .upstreams
+                .iter()
+                .any(|upstream| upstream.media_ports.is_some())
             || self.sites.iter().any(|site| site.announced_name.is_some())
     }
 
@@ -242,7 +271,10 @@ impl ClusterSpec {
         !self.certificates.is_empty()
             || !self.proxy.proxy_protocol_from.is_empty()
             || self.speaks_tls()
-            || self.upstreams.iter().any(|upstream| upstream.required_format() == Format::EDGE)
+            || self
+                .upstreams
+                .iter()
+                .any(|upstream| upstream.required_format() == Format::EDGE)
             || self.health.is_of_format_6()
             || self.proxy.retry_percent != ProxySpec::default().retry_percent
     }
@@ -257,14 +289,18 @@ impl ClusterSpec {
     #[must_use]
     pub fn without_orphans(&self) -> Self {
         let mut spec = self.clone();
-        spec.redis.servers.retain(|server| self.node_named(&server.node).is_some());
+        spec.redis
+            .servers
+            .retain(|server| self.node_named(&server.node).is_some());
         spec
     }
 
     /// Whether both have the same members, with the same votes and peer addresses.
     pub fn has_members_of(&self, other: &Self) -> bool {
         let is_same = |node: &NodeSpec| {
-            other.node(node.id).is_some_and(|it| (it.peer, it.kind.votes()) == (node.peer, node.kind.votes()))
+            other
+                .node(node.id)
+                .is_some_and(|it| (it.peer, it.kind.votes()) == (node.peer, node.kind.votes()))
         };
         self.nodes.len() == other.nodes.len() && self.nodes.iter().all(is_same)
     }
@@ -285,7 +321,9 @@ impl ClusterSpec {
 
     /// The upstream with this name.
     pub fn upstream(&self, name: &UpstreamName) -> Option<&UpstreamSpec> {
-        self.upstreams.iter().find(|upstream| upstream.name == *name)
+        self.upstreams
+            .iter()
+            .find(|upstream| upstream.name == *name)
     }
 
     /// The floating IP with this name.
@@ -311,9 +349,16 @@ impl ClusterSpec {
     /// The sites that may own a floating IP, the preferred one first.
     pub fn owner_sites<'a>(&'a self, ip: &'a FloatingIpSpec) -> Vec<&'a SiteName> {
         if let Some(name) = &ip.node {
-            self.node_named(name).map(|node| &node.site).into_iter().collect()
+            self.node_named(name)
+                .map(|node| &node.site)
+                .into_iter()
+                .collect()
         } else if ip.sites.is_empty() {
-            self.sites.iter().filter(|site| !site.witness).map(|site| &site.name).collect()
+            self.sites
+                .iter()
+                .filter(|site| !site.witness)
+                .map(|site| &site.name)
+                .collect()
         } else {
             ip.sites.iter().collect()
         }

@@ -249,7 +249,8 @@ pub struct FloatingIpState {
 impl FloatingIpState {
     /// Whether a node may answer for the address: its newest token is not fenced.
     pub fn may_be_held(&self) -> bool {
-        let is_fenced = |operation: &Operation| operation.fence.is_some() && operation.token.is_none();
+        let is_fenced =
+            |operation: &Operation| operation.fence.is_some() && operation.token.is_none();
         self.owner.is_some() && !self.operation.as_ref().is_some_and(is_fenced)
     }
 }
@@ -338,8 +339,13 @@ impl State {
 
     /// Returns the name of a node, also of a removed one. `node ID` stands for one that an older format removed.
     pub fn node_name(&self, node: NodeId) -> String {
-        let member = self.spec.as_ref().and_then(|spec| Some(&spec.node(node)?.name));
-        member.or(self.retired_names.get(&node)).map_or_else(|| format!("node {node}"), ToString::to_string)
+        let member = self
+            .spec
+            .as_ref()
+            .and_then(|spec| Some(&spec.node(node)?.name));
+        member
+            .or(self.retired_names.get(&node))
+            .map_or_else(|| format!("node {node}"), ToString::to_string)
     }
 
     /// Returns the most recently applied specification, even if part of it is pending.
@@ -366,12 +372,17 @@ impl State {
 
     /// The longest lease that any leader may have granted, by this specification or an earlier one.
     pub fn lease_bound(&self) -> LeaseBound {
-        self.spec.as_ref().map_or(self.longest, |spec| self.longest.or(LeaseBound::of(&spec.timing())))
+        self.spec.as_ref().map_or(self.longest, |spec| {
+            self.longest.or(LeaseBound::of(&spec.timing()))
+        })
     }
 
     /// The agreed verdict on an upstream, draining included.
     pub fn verdict(&self, upstream: &UpstreamName) -> Verdict {
-        let health = self.verdicts.get(upstream).map_or(Verdict::Unknown, |record| record.health);
+        let health = self
+            .verdicts
+            .get(upstream)
+            .map_or(Verdict::Unknown, |record| record.health);
         match health {
             Verdict::Healthy if self.drains.contains_key(upstream) => Verdict::Draining,
             other => other,
@@ -381,7 +392,10 @@ impl State {
     /// Returns the token that guards session writes. It grows with every change of any owner and every forced
     /// recovery, so that the store rejects a node that missed a change.
     pub fn session_token(&self) -> Token {
-        Token { generation: self.generation, epoch: self.moves }
+        Token {
+            generation: self.generation,
+            epoch: self.moves,
+        }
     }
 
     /// The owner of a floating IP.
@@ -396,7 +410,10 @@ impl State {
         let spec = self.spec.as_ref()?;
         let site = spec.site(site)?;
         let is_here = |ip: &&FloatingIpSpec| self.owner_site(&ip.name) == Some(&site.name);
-        let owned = spec.first_entrances().find(is_here).filter(|_| site.announce == AnnounceMode::Floating);
+        let owned = spec
+            .first_entrances()
+            .find(is_here)
+            .filter(|_| site.announce == AnnounceMode::Floating);
         owned.map(|ip| ip.address).or(site.announced_ip)
     }
 
@@ -408,13 +425,19 @@ impl State {
 
     /// Returns the running closure of a second entrance.
     pub fn closure(&self, ip: &FloatingIpName) -> Option<&Closure> {
-        self.floating_ips.get(ip)?.closure.as_ref().filter(|closure| closure.ended.is_none())
+        self.floating_ips
+            .get(ip)?
+            .closure
+            .as_ref()
+            .filter(|closure| closure.ended.is_none())
     }
 
     /// Returns the site that gets the new clients of an address: that of the first entrance's owner.
     pub fn active_site(&self, ip: &FloatingIpSpec) -> Option<&SiteName> {
-        let first =
-            ip.joins.as_ref().filter(|_| !DisabledRules::for_thread().has(DisabledRule::EntrancesApart));
+        let first = ip
+            .joins
+            .as_ref()
+            .filter(|_| !DisabledRules::for_thread().has(DisabledRule::EntrancesApart));
         self.owner_site(first.unwrap_or(&ip.name))
     }
 
@@ -422,16 +445,29 @@ impl State {
     /// specification's order. The order comes from the replicated state, so that a hash selects the same
     /// upstream on every node.
     pub fn site_preference(&self, ip: Option<&FloatingIpSpec>) -> Vec<SiteName> {
-        let Some(spec) = &self.spec else { return Vec::new() };
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
         let owner_site = ip.and_then(|ip| self.active_site(ip));
-        let rest = spec.sites.iter().filter(|site| !site.witness).map(|site| &site.name);
-        owner_site.into_iter().chain(rest.filter(|site| Some(*site) != owner_site)).cloned().collect()
+        let rest = spec
+            .sites
+            .iter()
+            .filter(|site| !site.witness)
+            .map(|site| &site.name);
+        owner_site
+            .into_iter()
+            .chain(rest.filter(|site| Some(*site) != owner_site))
+            .cloned()
+            .collect()
     }
 
     /// Whether an upstream is unhealthy in a route that uses only a primary. That is normal.
     pub fn is_not_primary(&self, upstream: &UpstreamName) -> bool {
         self.verdict(upstream) == Verdict::Unhealthy
-            && self.spec.as_ref().is_some_and(|spec| spec.may_be_replica(upstream))
+            && self
+                .spec
+                .as_ref()
+                .is_some_and(|spec| spec.may_be_replica(upstream))
     }
 
     /// The upstreams of a site with a given verdict.
@@ -441,15 +477,20 @@ impl State {
         verdict: Verdict,
     ) -> impl Iterator<Item = &'a UpstreamSpec> {
         let upstreams = self.spec.as_ref().map_or(&[][..], |spec| &spec.upstreams);
-        upstreams
-            .iter()
-            .filter(move |upstream| upstream.site == *site && self.verdict(&upstream.name) == verdict)
+        upstreams.iter().filter(move |upstream| {
+            upstream.site == *site && self.verdict(&upstream.name) == verdict
+        })
     }
 
     /// The operation with this id, running or finished.
     pub fn operation(&self, id: OperationId) -> Option<&Operation> {
-        let running = self.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
-        running.chain(self.history.iter().map(Arc::as_ref)).find(|operation| operation.id == id)
+        let running = self
+            .floating_ips
+            .values()
+            .filter_map(|ip| ip.operation.as_ref());
+        running
+            .chain(self.history.iter().map(Arc::as_ref))
+            .find(|operation| operation.id == id)
     }
 
     /// Whether the breaker has counted the loss of this owner already, with another address that it held.
@@ -470,12 +511,18 @@ impl State {
 
     /// Whether the owner was verified to serve the address, or has held it long enough to count as a success.
     pub fn has_served(&self, ip: &FloatingIpName, owner: &Owner, now: WallTime) -> bool {
-        let outcome = self.move_to(ip, owner).and_then(|made| made.ended).map(|(_, outcome)| outcome);
+        let outcome = self
+            .move_to(ip, owner)
+            .and_then(|made| made.ended)
+            .map(|(_, outcome)| outcome);
         outcome == Some(Outcome::Verified) || now.since(owner.since) >= SUCCESS_AFTER
     }
 
     /// Returns the number of automatic failovers that began within `window` before `now`. The breaker uses this count.
     pub fn automatic_failovers_within(&self, window: Duration, now: WallTime) -> usize {
-        self.automatic_failovers.iter().filter(|at| now.since(**at) < window).count()
+        self.automatic_failovers
+            .iter()
+            .filter(|at| now.since(**at) < window)
+            .count()
     }
 }

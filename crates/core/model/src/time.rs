@@ -8,7 +8,9 @@ use std::time::Duration;
 /// Milliseconds since the Unix epoch on the leader's wall clock. It serves for display, expiries and windows,
 /// but safety never depends on it (see `docs/explanation/safety.md`). Commands carry it, and only a
 /// correction sets the state's time back: see [`crate::State::wall`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct WallTime(pub u64);
 
@@ -16,13 +18,19 @@ impl WallTime {
     /// The time `later` than this one.
     #[must_use]
     pub fn plus(self, later: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(later.as_millis()).unwrap_or(u64::MAX)))
+        Self(
+            self.0
+                .saturating_add(u64::try_from(later.as_millis()).unwrap_or(u64::MAX)),
+        )
     }
 
     /// The time `earlier` than this one.
     #[must_use]
     pub fn minus(self, earlier: Duration) -> Self {
-        Self(self.0.saturating_sub(u64::try_from(earlier.as_millis()).unwrap_or(u64::MAX)))
+        Self(
+            self.0
+                .saturating_sub(u64::try_from(earlier.as_millis()).unwrap_or(u64::MAX)),
+        )
     }
 
     /// How long it has been since `earlier`; zero if that lies ahead.
@@ -85,7 +93,10 @@ mod tests {
     #[test]
     fn any_time_can_be_written() {
         assert_eq!(WallTime(0).to_string(), "1970-01-01T00:00:00.000Z");
-        assert_eq!(WallTime(YEAR_10000_MS - 1).to_string(), "9999-12-31T23:59:59.999Z");
+        assert_eq!(
+            WallTime(YEAR_10000_MS - 1).to_string(),
+            "9999-12-31T23:59:59.999Z"
+        );
         assert_eq!(WallTime(YEAR_10000_MS).to_string(), "after the year 9999");
         assert_eq!(WallTime(u64::MAX).to_string(), "after the year 9999");
     }
@@ -93,7 +104,10 @@ mod tests {
     #[test]
     fn time_arithmetic_saturates() {
         assert_eq!(WallTime(5).plus(Duration::MAX), WallTime(u64::MAX));
-        assert_eq!(BootTime(Duration::MAX) + Duration::MAX, BootTime(Duration::MAX));
+        assert_eq!(
+            BootTime(Duration::MAX) + Duration::MAX,
+            BootTime(Duration::MAX)
+        );
         assert_eq!(BootTime::default() - Duration::MAX, BootTime::default());
     }
 }

@@ -114,7 +114,9 @@ impl Timing {
     /// `T` of the liveness rule: longest time without service after the loss of an owner, while a quorum and a candidate are healthy.
     pub fn takeover_limit(&self) -> Duration {
         let elections = self.election_max.saturating_mul(6);
-        elections.saturating_add(self.lease.saturating_mul(2)).saturating_add(self.wait())
+        elections
+            .saturating_add(self.lease.saturating_mul(2))
+            .saturating_add(self.wait())
     }
 
     /// Time from which the pace of probes and the delays for partial failures derive.
@@ -124,12 +126,16 @@ impl Timing {
 
     /// `D` of the liveness rule: time for which a running owner must be unreachable before its address moves.
     pub fn detection_time(&self) -> Duration {
-        self.detection_unit().saturating_mul(3).max(Duration::from_secs(3))
+        self.detection_unit()
+            .saturating_mul(3)
+            .max(Duration::from_secs(3))
     }
 
     /// Time that a move waits for another node to reach the address at its new owner.
     pub fn verify_timeout(&self) -> Duration {
-        self.detection_unit().saturating_mul(2).max(Duration::from_secs(5))
+        self.detection_unit()
+            .saturating_mul(2)
+            .max(Duration::from_secs(5))
     }
 
     /// Time that the liveness rule adds for each candidate that gets the address and fails to serve it.
@@ -162,7 +168,9 @@ impl Timing {
 
     /// Longest time by which the grant of a renewal may be late. After it, the owner stops serving.
     pub fn renewal_delay_max(&self) -> Duration {
-        self.lease.saturating_sub(self.renew).saturating_sub(self.slack)
+        self.lease
+            .saturating_sub(self.renew)
+            .saturating_sub(self.slack)
     }
 
     /// Whether both have the same heartbeat and election timeouts.
@@ -175,11 +183,19 @@ impl Timing {
     pub fn inequalities(&self) -> Vec<Inequality> {
         let mut all = Vec::new();
         let mut less = |low: Duration, high: Duration, rule: &'static str, why: &'static str| {
-            all.push(Inequality { rule, low, high, holds: low < high, why });
+            all.push(Inequality {
+                rule,
+                low,
+                high,
+                holds: low < high,
+                why,
+            });
         };
         let times = Duration::saturating_mul;
         less(
-            times(self.election_max, 2).saturating_add(self.renew).saturating_add(self.slack),
+            times(self.election_max, 2)
+                .saturating_add(self.renew)
+                .saturating_add(self.slack),
             self.lease,
             "2*election_max + renew + slack < lease",
             "losing the leader must not interrupt a healthy owner",
@@ -256,13 +272,19 @@ impl LeaseBound {
     /// Returns the bound for one set of timings, capped at the encoding's limit of 584 years.
     pub fn of(timing: &Timing) -> Self {
         let max = Duration::from_nanos(u64::MAX);
-        Self { lease: timing.lease.min(max), wait: timing.wait().min(max) }
+        Self {
+            lease: timing.lease.min(max),
+            wait: timing.wait().min(max),
+        }
     }
 
     /// Combines two bounds, taking the longer of each duration.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
-        Self { lease: self.lease.max(other.lease), wait: self.wait.max(other.wait) }
+        Self {
+            lease: self.lease.max(other.lease),
+            wait: self.wait.max(other.wait),
+        }
     }
 }
 
@@ -286,9 +308,17 @@ mod tests {
 
     #[test]
     fn region_keeps_the_delays_of_wan_for_partial_failures() {
-        let delays =
-            |timing: Timing| (timing.detection_time(), timing.verify_timeout(), timing.provider_call);
-        assert_eq!(delays(Timing::of(Profile::Region)), delays(Timing::of(Profile::Wan)));
+        let delays = |timing: Timing| {
+            (
+                timing.detection_time(),
+                timing.verify_timeout(),
+                timing.provider_call,
+            )
+        };
+        assert_eq!(
+            delays(Timing::of(Profile::Region)),
+            delays(Timing::of(Profile::Wan))
+        );
         assert!(Timing::of(Profile::Region).wait() < Duration::from_secs(1));
     }
 
@@ -333,8 +363,15 @@ mod tests {
 
     #[test]
     fn a_short_lease_breaks_a_named_rule() {
-        let timing = Timing { lease: Duration::from_millis(200), ..Timing::of(Profile::Lan) };
-        let broken: Vec<_> = timing.inequalities().into_iter().filter(|r| !r.holds).collect();
+        let timing = Timing {
+            lease: Duration::from_millis(200),
+            ..Timing::of(Profile::Lan)
+        };
+        let broken: Vec<_> = timing
+            .inequalities()
+            .into_iter()
+            .filter(|r| !r.holds)
+            .collect();
         assert_eq!(broken[0].rule, "2*election_max + renew + slack < lease");
     }
 }

@@ -54,7 +54,10 @@ impl ClientFile {
             return Self::read(path);
         }
         let places = PLACES.iter().map(PathBuf::from).chain([demo_path()]);
-        match places.clone().find(|path| path.exists() && (*path != demo_path() || is_mine(path))) {
+        match places
+            .clone()
+            .find(|path| path.exists() && (*path != demo_path() || is_mine(path)))
+        {
             Some(path) => Self::read(&path),
             None => {
                 let looked: Vec<_> = places.map(|path| path.display().to_string()).collect();
@@ -75,17 +78,21 @@ impl ClientFile {
             *path = base.join(&*path);
         }
         if file.endpoints.is_empty() {
-            let problem = Diagnostic::new("endpoints: the list is empty; name at least one API address");
+            let problem =
+                Diagnostic::new("endpoints: the list is empty; name at least one API address");
             return Err(FileError::new(path.display(), problem).into());
         }
         // A file with one endpoint stays with that node.
-        file.members_file = (file.endpoints.len() > 1).then(|| real.with_added_extension("members"));
+        file.members_file =
+            (file.endpoints.len() > 1).then(|| real.with_added_extension("members"));
         Ok(file)
     }
 
     /// Moves this thread into the cluster's network namespace, if it has one. Threads started later inherit it.
     pub fn enter(&self) -> Result<(), CliError> {
-        let Some(namespace) = &self.namespace else { return Ok(()) };
+        let Some(namespace) = &self.namespace else {
+            return Ok(());
+        };
         if leftovers::own_namespace(std::slice::from_ref(namespace)).is_some() {
             return Ok(());
         }
@@ -111,12 +118,17 @@ impl ClientFile {
     /// Returns the holder of the certificate.
     pub fn principal(&self) -> Result<Principal, CliError> {
         let credentials = live_credentials::of_command(&self.tls)?;
-        let certificates: Vec<_> = CertificateDer::pem_slice_iter(credentials.cert()).flatten().collect();
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(credentials.cert())
+            .flatten()
+            .collect();
         Ok(caller(&self.cluster, &certificates)?)
     }
 
     pub fn write(&self, path: &Path) -> Result<(), CliError> {
-        let failed = |source| CliError::Write { path: path.to_owned(), source };
+        let failed = |source| CliError::Write {
+            path: path.to_owned(),
+            source,
+        };
         let text = toml::to_string(self).map_err(|error| failed(std::io::Error::other(error)))?;
         fs::write(path, text).map_err(failed)
     }
@@ -139,7 +151,10 @@ fn is_mine(path: &Path) -> bool {
 /// Makes this demo the default cluster for commands. The newest demo wins.
 pub fn point_demo_at(file: &Path) -> Result<(), CliError> {
     let link = demo_path();
-    let failed = |source| CliError::Write { path: link.clone(), source };
+    let failed = |source| CliError::Write {
+        path: link.clone(),
+        source,
+    };
     match fs::remove_file(&link) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
@@ -163,14 +178,23 @@ pub fn client(file: &ClientFile) -> Result<Client, CliError> {
     if let Some(ended @ CertificateProblem::Ended(_)) =
         status.and_then(|own| own.unusable(TokioRuntime::wall_now()))
     {
-        return Err(CliError::Unreachable(format!("{}: {ended}", file.tls.cert.display())));
+        return Err(CliError::Unreachable(format!(
+            "{}: {ended}",
+            file.tls.cert.display()
+        )));
     }
-    let mut options =
-        ClientOptions::new(file.endpoints.clone(), credentials.client(), server_name(&file.cluster));
+    let mut options = ClientOptions::new(
+        file.endpoints.clone(),
+        credentials.client(),
+        server_name(&file.cluster),
+    );
     options.dial = file.dial.clone();
     if let Some(path) = file.members_file.clone() {
-        let stored =
-            MembersFile { path, listed: file.endpoints.clone(), authority: crc32c::crc32c(credentials.ca()) };
+        let stored = MembersFile {
+            path,
+            listed: file.endpoints.clone(),
+            authority: crc32c::crc32c(credentials.ca()),
+        };
         let known = stored.read();
         options.endpoints = stored.endpoints(&known);
         options.membership = MembershipCheck::new(known.exclusions);

@@ -62,22 +62,34 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         }
         CliCommand::Check(arguments) => check::run(&arguments),
         CliCommand::Completion { shell } => {
-            clap_complete::generate(shell, &mut CliArguments::command(), "twinsite", &mut io::stdout());
+            clap_complete::generate(
+                shell,
+                &mut CliArguments::command(),
+                "twinsite",
+                &mut io::stdout(),
+            );
             Ok(Exit::Done)
         }
         CliCommand::Manual { folder } => manual::write(CliArguments::command(), &folder)
             .map(|()| Exit::Done)
-            .map_err(|source| CliError::Write { path: folder, source }),
+            .map_err(|source| CliError::Write {
+                path: folder,
+                source,
+            }),
         CliCommand::Node(arguments) => {
             Ok(twinsite_node::tasks::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
         }
         CliCommand::Reload(arguments) => block_on(administer::maintenance::reload(&arguments)),
-        CliCommand::Guardian(arguments) => {
-            Ok(twinsite_node::guardian::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
-        }
-        CliCommand::RedisEndpoint(arguments) => {
-            Ok(twinsite_node::redis_endpoint::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
-        }
+        CliCommand::Guardian(arguments) => Ok(twinsite_node::guardian::run(
+            &arguments.config,
+            arguments.log,
+        )
+        .map(|()| Exit::Done)?),
+        CliCommand::RedisEndpoint(arguments) => Ok(twinsite_node::redis_endpoint::run(
+            &arguments.config,
+            arguments.log,
+        )
+        .map(|()| Exit::Done)?),
         CliCommand::Sim(_) | CliCommand::CompareFailover(_) => Err(tools::exec()),
         CliCommand::Lab(command) => lab::run(&command),
         CliCommand::Drill(command) => drill::run(&command),
@@ -87,23 +99,40 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Render(command) => render::run(&command),
         CliCommand::Janitor(arguments) => Ok(drill::cleanup::run(&arguments)),
         CliCommand::Top(arguments) => at_cluster(&arguments.client, inspect::top::run(&arguments)),
-        CliCommand::Status(arguments) => at_cluster(&arguments.client, inspect::status::run(&arguments)),
-        CliCommand::Watch(arguments) => at_cluster(&arguments.client, inspect::events::watch(&arguments)),
-        CliCommand::Events(arguments) => at_cluster(&arguments.client, inspect::events::list(&arguments)),
-        CliCommand::Rto(arguments) => at_cluster(&arguments.client, inspect::rto::run(&arguments)),
-        CliCommand::Explain(arguments) => at_cluster(&arguments.client, inspect::explain::run(&arguments)),
-        CliCommand::Switchover(arguments) if arguments.empty || arguments.returns => {
-            at_cluster(&arguments.common.client, operate::whole_sites::run(&arguments))
+        CliCommand::Status(arguments) => {
+            at_cluster(&arguments.client, inspect::status::run(&arguments))
         }
+        CliCommand::Watch(arguments) => {
+            at_cluster(&arguments.client, inspect::events::watch(&arguments))
+        }
+        CliCommand::Events(arguments) => {
+            at_cluster(&arguments.client, inspect::events::list(&arguments))
+        }
+        CliCommand::Rto(arguments) => at_cluster(&arguments.client, inspect::rto::run(&arguments)),
+        CliCommand::Explain(arguments) => {
+            at_cluster(&arguments.client, inspect::explain::run(&arguments))
+        }
+        CliCommand::Switchover(arguments) if arguments.empty || arguments.returns => at_cluster(
+            &arguments.common.client,
+            operate::whole_sites::run(&arguments),
+        ),
         CliCommand::Switchover(arguments) => {
             let (common, closes) = (&arguments.common, arguments.close);
-            at_cluster(&common.client, operate::moves::run(MoveKind::Switchover, common, closes))
+            at_cluster(
+                &common.client,
+                operate::moves::run(MoveKind::Switchover, common, closes),
+            )
         }
-        CliCommand::Failover(arguments) => {
-            at_cluster(&arguments.client, operate::moves::run(MoveKind::Failover, &arguments, false))
+        CliCommand::Failover(arguments) => at_cluster(
+            &arguments.client,
+            operate::moves::run(MoveKind::Failover, &arguments, false),
+        ),
+        CliCommand::Abort(arguments) => {
+            at_cluster(&arguments.client, operate::moves::abort(&arguments))
         }
-        CliCommand::Abort(arguments) => at_cluster(&arguments.client, operate::moves::abort(&arguments)),
-        CliCommand::Breaker(command) => at_cluster(command.client(), operate::automation::breaker(&command)),
+        CliCommand::Breaker(command) => {
+            at_cluster(command.client(), operate::automation::breaker(&command))
+        }
         CliCommand::Redis(command) => at_cluster(command.client(), operate::redis::run(&command)),
         CliCommand::Backup(arguments) => {
             enter_network_of_folder(&arguments.folder, &arguments.client)?;
@@ -114,14 +143,22 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Bundle(arguments) => block_on(inspect::bundle::run(&arguments)),
         CliCommand::Shadow(arguments) => block_on(shadow::run(&arguments)),
         CliCommand::Notify(command) => operate::notify::run(&command),
-        CliCommand::Apply(arguments) => at_cluster(&arguments.client, configure::apply::run(&arguments)),
+        CliCommand::Apply(arguments) => {
+            at_cluster(&arguments.client, configure::apply::run(&arguments))
+        }
         CliCommand::Spec(command) => at_cluster(command.client(), configure::specs::run(&command)),
-        CliCommand::Pause(arguments) => at_cluster(&arguments.client, operate::automation::pause(&arguments)),
+        CliCommand::Pause(arguments) => {
+            at_cluster(&arguments.client, operate::automation::pause(&arguments))
+        }
         CliCommand::Resume(arguments) => {
             at_cluster(&arguments.client, operate::automation::resume(&arguments))
         }
-        CliCommand::Upstream(command) => at_cluster(command.client(), operate::upstreams::upstream(&command)),
-        CliCommand::Sessions(arguments) => at_cluster(arguments.client(), operate::sessions::run(&arguments)),
+        CliCommand::Upstream(command) => {
+            at_cluster(command.client(), operate::upstreams::upstream(&command))
+        }
+        CliCommand::Sessions(arguments) => {
+            at_cluster(arguments.client(), operate::sessions::run(&arguments))
+        }
         CliCommand::Members(command) => {
             match &command {
                 MembersCommand::Replace(it) => enter_network_of_folder(&it.folder, &it.client)?,
@@ -141,11 +178,14 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
             }
             block_on(administer::certificates::run(&command))
         }
-        CliCommand::Certificate(command) => {
-            at_cluster(command.client(), administer::server_certificates::run(&command))
-        }
+        CliCommand::Certificate(command) => at_cluster(
+            command.client(),
+            administer::server_certificates::run(&command),
+        ),
         CliCommand::Recover(arguments) => block_on(administer::recover::run(&arguments)),
-        CliCommand::SimulateProvider(arguments) => block_on(lab::simulate_provider::run(&arguments)),
+        CliCommand::SimulateProvider(arguments) => {
+            block_on(lab::simulate_provider::run(&arguments))
+        }
         CliCommand::MeetingInstance(arguments) => {
             twinsite_node::exit::exit_with_stdin(arguments.exit_with_stdin);
             let config = MeetingConfig {
@@ -163,5 +203,6 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
 /// Enters the network namespace of a folder's cluster, so that the command does not end up in an unrelated lab.
 fn enter_network_of_folder(folder: &Path, client: &ClientArguments) -> Result<(), CliError> {
     // The command itself reports an unusable file.
-    client_file(&ClusterFolder::at(folder), client.client.as_deref()).map_or(Ok(()), |file| file.enter())
+    client_file(&ClusterFolder::at(folder), client.client.as_deref())
+        .map_or(Ok(()), |file| file.enter())
 }

@@ -129,7 +129,14 @@ macro_rules! from_node_error {
     )+};
 }
 
-from_node_error!(FileError, DiskError, CredentialsError, AddressProviderError, ProviderSetupError, TlsError);
+from_node_error!(
+    FileError,
+    DiskError,
+    CredentialsError,
+    AddressProviderError,
+    ProviderSetupError,
+    TlsError
+);
 
 /// Damaged, foreign or outdated data (`EX_CONFIG` of sysexits.h): a supervisor must not restart into it.
 const CODE_DATA: u8 = 78;
@@ -155,7 +162,12 @@ impl CliError {
             Self::Unreachable(_) | Self::Register(LabRegistryError::Unknown { .. }) => 4,
             Self::OfLab { code, .. } => *code,
             Self::Api(error) if error.reason == ErrorReason::NoQuorum => 3,
-            Self::Api(error) if matches!(error.reason, ErrorReason::Unavailable | ErrorReason::NotLeader) => {
+            Self::Api(error)
+                if matches!(
+                    error.reason,
+                    ErrorReason::Unavailable | ErrorReason::NotLeader
+                ) =>
+            {
                 4
             }
             Self::Node(error) if error.is_lasting() => CODE_DATA,

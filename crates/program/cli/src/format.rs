@@ -6,7 +6,9 @@ use twinsite_api::v1;
 
 /// Formats a token as `GENERATION.EPOCH`.
 pub(crate) fn token(token: Option<&v1::Token>) -> String {
-    token.map_or_else(String::new, |token| twinsite_api::convert::token(*token).to_string())
+    token.map_or_else(String::new, |token| {
+        twinsite_api::convert::token(*token).to_string()
+    })
 }
 
 /// Returns the name of a verdict.
@@ -31,7 +33,10 @@ pub(crate) fn step(wire: v1::Step) -> &'static str {
 
 /// Returns the name of a move's trigger.
 pub(crate) fn trigger(wire: v1::MoveWay) -> &'static str {
-    twinsite_api::convert::way(wire).map_or("?", twinsite_model::state::failover_stats::MoveTrigger::as_str)
+    twinsite_api::convert::way(wire).map_or(
+        "?",
+        twinsite_model::state::failover_stats::MoveTrigger::as_str,
+    )
 }
 
 /// Returns the name of a step's result; empty while the step runs.
@@ -54,7 +59,8 @@ pub(crate) fn time(unix_ms: u64) -> String {
     if unix_ms == 0 {
         return String::new();
     }
-    humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
+    humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms))
+        .to_string()
 }
 
 /// Formats the time elapsed since a timestamp, in whole seconds. The clocks of two machines may differ.
@@ -67,7 +73,9 @@ pub(crate) fn ago(unix_ms: u64) -> String {
 
 /// Returns the time elapsed since a timestamp; zero if that lies in the future.
 pub(crate) fn age(unix_ms: u64) -> Duration {
-    now().duration_since(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)).unwrap_or_default()
+    now()
+        .duration_since(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms))
+        .unwrap_or_default()
 }
 
 #[cfg(not(test))]

@@ -20,11 +20,15 @@ use error::{CliError, Exit};
 use std::process::ExitCode;
 
 /// Parses the arguments of this process, passes them to `dispatch`, and prints its error.
-pub fn run(version: &'static str, dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
+pub fn run(
+    version: &'static str,
+    dispatch: fn(CliArguments) -> Result<Exit, CliError>,
+) -> ExitCode {
     // tonic and the other libraries use the process-wide crypto provider. None is installed yet.
     twinsite_connector::crypto_provider().install_default().ok();
     let matches = CliArguments::command().version(version).get_matches();
-    let result = dispatch(CliArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()));
+    let result =
+        dispatch(CliArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()));
     twinsite_node_config::telemetry::flush();
     match result {
         Ok(exit) => exit.into(),

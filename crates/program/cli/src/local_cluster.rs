@@ -27,7 +27,11 @@ pub const CLIENT_FILE: &str = "client.toml";
 
 /// Returns the default session store: a dedicated Redis if one can be started, else the embedded store.
 pub fn default_store(launcher: &Launcher) -> StoreChoice {
-    if launcher.has_redis() { StoreChoice::OwnRedis } else { StoreChoice::Embedded }
+    if launcher.has_redis() {
+        StoreChoice::OwnRedis
+    } else {
+        StoreChoice::Embedded
+    }
 }
 
 /// Notice printed when falling back to the embedded store.
@@ -58,7 +62,9 @@ pub fn store(
     let store = default_store(launcher);
     if store == StoreChoice::Embedded {
         if scenario.is_some_and(|scenario| scenario.guards.store == StoreRequirement::OwnRedis) {
-            return Err(CliError::Usage(format!("this scenario breaks Redis, and {INSTALL_REDIS}")));
+            return Err(CliError::Usage(format!(
+                "this scenario breaks Redis, and {INSTALL_REDIS}"
+            )));
         }
         anstream::eprintln!("{NO_REDIS}");
     }
@@ -75,7 +81,13 @@ pub fn profile(wanted: Option<Profile>, scenario: Option<&Scenario>) -> Profile 
 /// started later inherit the namespace, so call this before creating a runtime.
 pub fn enter_lab(shape: &ClusterShape) -> Result<Arc<LabNetwork>, CliError> {
     // Addresses in a lab do not depend on the loopback block, the timings or the store.
-    let layout = Layout::on(NetworkMode::Lab, 0, Profile::Lan, shape, StoreChoice::Embedded);
+    let layout = Layout::on(
+        NetworkMode::Lab,
+        0,
+        Profile::Lan,
+        shape,
+        StoreChoice::Embedded,
+    );
     let lab = LabNetwork::up(&layout)?;
     lab.enter()?;
     Ok(lab)
@@ -95,7 +107,8 @@ impl LocalCluster {
     /// Starts the cluster and waits until it is healthy.
     pub async fn start(options: ClusterOptions, progress: &ProgressLine) -> Result<Self, CliError> {
         let namespace = options.lab.as_ref().map(|lab| lab.clients());
-        let mut on_progress = |at: process::StartupProgress| progress.starting(at.stage, at.done, at.of);
+        let mut on_progress =
+            |at: process::StartupProgress| progress.starting(at.stage, at.done, at.of);
         let cluster = Cluster::start(options, &mut on_progress).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), namespace)?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
@@ -136,9 +149,15 @@ pub fn write_client_file(
 /// Waits until the cluster would accept a switchover. It serves clients earlier, before it has agreed on all verdicts.
 pub async fn wait_until_healthy(api: &DrillApi) -> Result<(), CliError> {
     let deadline = tokio::time::Instant::now() + HEALTHY_TIMEOUT;
-    while let Some(why) = api.obstacle_to_moves().await.unwrap_or_else(|error| Some(error.message)) {
+    while let Some(why) = api
+        .obstacle_to_moves()
+        .await
+        .unwrap_or_else(|error| Some(error.message))
+    {
         if tokio::time::Instant::now() >= deadline {
-            return Err(CliError::Unreachable(format!("the cluster did not become healthy: {why}")));
+            return Err(CliError::Unreachable(format!(
+                "the cluster did not become healthy: {why}"
+            )));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -186,7 +205,10 @@ pub fn describe(layout: &Layout) -> String {
 
 /// Returns a target for a switchover: the serving site that is not the preferred one.
 pub fn other_site(layout: &Layout) -> &str {
-    layout.serving_sites().last().map_or("sbg", |site| site.as_str())
+    layout
+        .serving_sites()
+        .last()
+        .map_or("sbg", |site| site.as_str())
 }
 
 fn counted(count: usize, one: &str, several: &str) -> String {
@@ -195,5 +217,8 @@ fn counted(count: usize, one: &str, several: &str) -> String {
 
 /// Returns the path of this program, for use in suggested commands.
 pub fn this_program() -> String {
-    std::env::current_exe().map_or_else(|_| "this program".to_owned(), |path| path.display().to_string())
+    std::env::current_exe().map_or_else(
+        |_| "this program".to_owned(),
+        |path| path.display().to_string(),
+    )
 }

@@ -38,6 +38,8 @@ fn ignore_broken_pipe(result: io::Result<()>) -> Result<(), CliError> {
 /// Creates a borderless table that is easy to read and to split with `awk`.
 pub fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(header.iter().copied());
+    table
+        .load_style(presets::NOTHING)
+        .set_header(header.iter().copied());
     table
 }

@@ -4,7 +4,9 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use std::path::Path;
 use twinsite_diagnostics::first_lines;
-use twinsite_drill::scenario::{self, NetworkRequirement, Scenario, ScenarioError, StoreRequirement};
+use twinsite_drill::scenario::{
+    self, NetworkRequirement, Scenario, ScenarioError, StoreRequirement,
+};
 
 /// A scenario with its source text.
 pub(crate) struct LoadedScenario {
@@ -17,7 +19,10 @@ pub(crate) struct LoadedScenario {
 /// Loads a scenario by name or from a file.
 pub(crate) fn load(name: &str) -> Result<LoadedScenario, CliError> {
     let invalid = |errors: Vec<ScenarioError>| CliError::Usage(first_lines(errors));
-    if Path::new(name).extension().is_some_and(|extension| extension == "toml") {
+    if Path::new(name)
+        .extension()
+        .is_some_and(|extension| extension == "toml")
+    {
         let text = Scenario::read(Path::new(name)).map_err(invalid)?;
         let scenario = Scenario::parse(name, &text).map_err(invalid)?;
         return Ok(LoadedScenario { scenario, text });
@@ -25,7 +30,10 @@ pub(crate) fn load(name: &str) -> Result<LoadedScenario, CliError> {
     match scenario::builtin(name) {
         Ok(builtin) => {
             let scenario = builtin.scenario().map_err(invalid)?;
-            Ok(LoadedScenario { scenario, text: builtin.text.to_owned() })
+            Ok(LoadedScenario {
+                scenario,
+                text: builtin.text.to_owned(),
+            })
         }
         Err(known) => {
             let known = known.join(", ");
@@ -55,7 +63,11 @@ pub(crate) fn list(heading: &str, json: bool) -> Result<Exit, CliError> {
     } else {
         let mut table = output::table(&[heading, "WHAT HAPPENS"]);
         for (name, scenario) in &all {
-            let needs = if needs_lab(scenario) { " (needs a lab)" } else { "" };
+            let needs = if needs_lab(scenario) {
+                " (needs a lab)"
+            } else {
+                ""
+            };
             table.add_row([*name, &format!("{}{needs}", scenario.description)]);
         }
         output::line(&table.to_string())?;

@@ -37,8 +37,11 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let mut story = ShadowReporter::new(&spec, json);
     let mut address_listeners = HostProbes::start(&spec);
-    let mut shadow_cluster =
-        ShadowCluster::new(spec.clone(), TokioRuntime::boot_now(), TokioRuntime::wall_now());
+    let mut shadow_cluster = ShadowCluster::new(
+        spec.clone(),
+        TokioRuntime::boot_now(),
+        TokioRuntime::wall_now(),
+    );
     let mut accounts: BTreeMap<FloatingIpName, DowntimeComparison> = BTreeMap::new();
     let mut steps = interval(STEP);
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -52,7 +55,9 @@ pub(crate) async fn run(
             _ = steps.tick() => {}
         }
         let now = TokioRuntime::boot_now();
-        let Some(seen) = address_listeners.snapshot() else { continue };
+        let Some(seen) = address_listeners.snapshot() else {
+            continue;
+        };
         story.print_observation(&seen)?;
         for event in shadow_cluster.step(now, TokioRuntime::wall_now(), &seen) {
             story.print_prediction(&event, shadow_cluster.state())?;
@@ -72,8 +77,9 @@ pub(crate) async fn run(
             if let Some(change) = account.today.observe(now, *answers) {
                 story.print_real_outage(ip, change)?;
             }
-            if let Some(OutageEvent::Over(away)) =
-                account.shadow_cluster.observe(now, shadow_cluster.answers(now, ip))
+            if let Some(OutageEvent::Over(away)) = account
+                .shadow_cluster
+                .observe(now, shadow_cluster.answers(now, ip))
             {
                 story.print_predicted_recovery(ip, away)?;
             }

@@ -13,7 +13,11 @@ pub(crate) struct Interrupts([Option<Signal>; 3]);
 impl Interrupts {
     /// Installs the signal handlers. Needs a tokio runtime.
     pub(crate) fn new() -> Self {
-        let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+        let kinds = [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+        ];
         Self(kinds.map(|kind| signal(kind).ok()))
     }
 

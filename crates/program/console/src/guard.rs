@@ -15,16 +15,23 @@ pub(crate) fn random_token() -> io::Result<String> {
 /// Whether a request comes from the console's own origin, or from no page. Any port counts, because a tunnel may
 /// change it. Any other host name is rejected, because its owner can point it at loopback.
 pub(crate) fn is_own_origin(headers: &HeaderMap) -> bool {
-    let Some(host) = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok()) else {
+    let Some(host) = headers
+        .get(HOST)
+        .and_then(|host| Authority::try_from(host.as_bytes()).ok())
+    else {
         return false;
     };
     ["127.0.0.1", "localhost", "[::1]"].contains(&host.host())
-        && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
+        && headers
+            .get(ORIGIN)
+            .is_none_or(|origin| *origin == format!("http://{host}"))
 }
 
 /// Whether a request carries the secret. Hashes compare in constant time.
 pub(crate) fn has_secret(headers: &HeaderMap, secret: &str) -> bool {
-    let given = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+    let given = headers
+        .get(AUTHORIZATION)
+        .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
     given.is_some_and(|given| blake3::hash(given) == blake3::hash(secret.as_bytes()))
 }
 
@@ -33,7 +40,10 @@ mod tests {
     use super::*;
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect()
     }
 
     #[test]
@@ -43,11 +53,22 @@ mod tests {
             ("localhost:8000", Some("http://localhost:8000"), true),
             ("127.0.0.1:80", Some("http://127.0.0.1:81"), false),
             ("127.0.0.1:80", Some("null"), false),
-            ("127.0.0.1.example.org:80", Some("http://127.0.0.1.example.org:80"), false),
+            (
+                "127.0.0.1.example.org:80",
+                Some("http://127.0.0.1.example.org:80"),
+                false,
+            ),
             ("", None, false),
         ] {
-            let pairs: Vec<_> = [("host", host)].into_iter().chain(origin.map(|it| ("origin", it))).collect();
-            assert_eq!(is_own_origin(&headers(&pairs)), expected, "{host} {origin:?}");
+            let pairs: Vec<_> = [("host", host)]
+                .into_iter()
+                .chain(origin.map(|it| ("origin", it)))
+                .collect();
+            assert_eq!(
+                is_own_origin(&headers(&pairs)),
+                expected,
+                "{host} {origin:?}"
+            );
         }
     }
 
@@ -55,7 +76,12 @@ mod tests {
     fn only_the_whole_secret_is_accepted() {
         let with = |value| has_secret(&headers(&[("authorization", value)]), "abcd");
         assert_eq!(
-            [with("Bearer abcd"), with("Bearer abc"), with("Bearer "), with("abcd")],
+            [
+                with("Bearer abcd"),
+                with("Bearer abc"),
+                with("Bearer "),
+                with("abcd")
+            ],
             [true, false, false, false]
         );
         assert!(!has_secret(&HeaderMap::new(), "abcd"));

@@ -42,10 +42,19 @@ impl ClusterMonitor {
         let (shared, mut observations) = watch::channel(Observations::default());
         observations.mark_changed();
         let mut tasks = JoinSet::new();
-        let node_count = client.endpoints().into_iter().collect::<BTreeSet<_>>().len();
+        let node_count = client
+            .endpoints()
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .len();
         tasks.spawn(follow_endpoints(client.clone(), shared.clone()));
         tasks.spawn(read_certificates(client.clone(), shared));
-        Self { observations, node_count, last_reachable: Arc::default(), _tasks: Arc::new(tasks) }
+        Self {
+            observations,
+            node_count,
+            last_reachable: Arc::default(),
+            _tasks: Arc::new(tasks),
+        }
     }
 
     /// Waits for news, and returns the overview. The first one waits for the first response of every node.
@@ -58,8 +67,10 @@ impl ClusterMonitor {
             let observations = self.observations.borrow_and_update();
             if observations.nodes.len() >= self.node_count {
                 let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-                let overview =
-                    Overview::of(&observations, u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
+                let overview = Overview::of(
+                    &observations,
+                    u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+                );
                 let mut last = self.last_reachable.lock();
                 return match &*last {
                     Some(last) if !overview.is_reachable => overview.with_last_state(last.clone()),
@@ -75,10 +86,20 @@ impl ClusterMonitor {
 async fn follow_endpoints(client: Client, shared: Shared) {
     let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
     loop {
-        for address in client.endpoints().into_iter().filter(|address| followed.insert(*address)) {
-            let Some(node) = client.local(address) else { continue };
+        for address in client
+            .endpoints()
+            .into_iter()
+            .filter(|address| followed.insert(*address))
+        {
+            let Some(node) = client.local(address) else {
+                continue;
+            };
             let changed = Arc::new(Notify::new());
-            tasks.spawn(watch_node(node.clone(), Arc::clone(&changed), shared.clone()));
+            tasks.spawn(watch_node(
+                node.clone(),
+                Arc::clone(&changed),
+                shared.clone(),
+            ));
             tasks.spawn(read_traffic(address, node.clone(), shared.clone()));
             tasks.spawn(read_node(address, node, changed, shared.clone()));
         }
@@ -106,7 +127,11 @@ async fn watch_node(node: Client, changed: Arc<Notify>, shared: Shared) {
         while let Some(message) = messages.recv().await {
             match message {
                 WatchMessage::Snapshot(state) => names = NodeNames::of(&state),
-                WatchMessage::Change { revision, at, events } => {
+                WatchMessage::Change {
+                    revision,
+                    at,
+                    events,
+                } => {
                     if events.iter().all(is_routine) {
                         continue;
                     }
@@ -127,12 +152,19 @@ async fn watch_node(node: Client, changed: Arc<Notify>, shared: Shared) {
 }
 
 const fn is_routine(event: &Event) -> bool {
-    matches!(event, Event::RoomPinned { .. } | Event::RoomsExpired { .. } | Event::TicketKeyRotated)
+    matches!(
+        event,
+        Event::RoomPinned { .. } | Event::RoomsExpired { .. } | Event::TicketKeyRotated
+    )
 }
 
 /// Whether the list of events shows an event. The timeline already has the steps of moves.
 const fn is_listed(event: &Event) -> bool {
-    !is_routine(event) && !matches!(event, Event::StepStarted { .. } | Event::StepFinished { .. })
+    !is_routine(event)
+        && !matches!(
+            event,
+            Event::StepStarted { .. } | Event::StepFinished { .. }
+        )
 }
 
 /// Adds the events of one revision, unless another node has delivered them. Returns whether they are new.
@@ -168,8 +200,14 @@ async fn read_node(address: SocketAddr, node: Client, changed: Arc<Notify>, shar
 async fn with_leader_details(node: &Client, mut view: NodeView) -> NodeView {
     if view.leads() {
         let read = async {
-            for ip in view.response.state.iter().flat_map(|state| &state.floating_ips) {
-                view.explanations.extend(node.explain(Some(&ip.name)).await.ok());
+            for ip in view
+                .response
+                .state
+                .iter()
+                .flat_map(|state| &state.floating_ips)
+            {
+                view.explanations
+                    .extend(node.explain(Some(&ip.name)).await.ok());
             }
             view.connections = node.connections().await.unwrap_or_default();
         };
@@ -180,7 +218,8 @@ async fn with_leader_details(node: &Client, mut view: NodeView) -> NodeView {
 
 async fn read_certificates(client: Client, shared: Shared) {
     loop {
-        let (Ok(nodes), Ok(servers)) = tokio::join!(client.certificates(), client.server_certificates())
+        let (Ok(nodes), Ok(servers)) =
+            tokio::join!(client.certificates(), client.server_certificates())
         else {
             sleep(READ_INTERVAL).await;
             continue;
@@ -199,8 +238,16 @@ mod tests {
     #[test]
     fn each_revision_is_listed_once() {
         let mut all = Observations::default();
-        let mut add =
-            |revision, at_ms| add_events(&mut all, vec![EventLine { revision, at_ms, text: String::new() }]);
+        let mut add = |revision, at_ms| {
+            add_events(
+                &mut all,
+                vec![EventLine {
+                    revision,
+                    at_ms,
+                    text: String::new(),
+                }],
+            )
+        };
         assert_eq!(
             [add(5, 10), add(6, 10), add(5, 10), add(6, 10), add(2, 99)],
             [true, true, false, false, true]

@@ -52,12 +52,24 @@ impl Overview {
     pub(crate) fn of(observations: &Observations, now_ms: u64) -> Self {
         let events = observations.events.iter().cloned().collect();
         let Some(view) = ClusterView::of(observations.nodes.values().flatten()) else {
-            let (headline, quorum) =
-                (Severity::Critical.of("No node responds"), Severity::Unknown.of("Quorum unknown"));
+            let (headline, quorum) = (
+                Severity::Critical.of("No node responds"),
+                Severity::Unknown.of("Quorum unknown"),
+            );
             let problems = vec![problems::unreachable(observations)];
-            return Self { now_ms, headline, quorum, problems, events, ..Self::default() };
+            return Self {
+                now_ms,
+                headline,
+                quorum,
+                problems,
+                events,
+                ..Self::default()
+            };
         };
-        let (addresses, problems) = (addresses::summaries(&view, now_ms), problems::all(&view, now_ms));
+        let (addresses, problems) = (
+            addresses::summaries(&view, now_ms),
+            problems::all(&view, now_ms),
+        );
         Self {
             cluster: view.state.cluster.clone(),
             has_quorum: view.newest.has_quorum,
@@ -84,8 +96,10 @@ impl Overview {
     /// Adds the last state that a node has sent to the overview of an unreachable cluster.
     pub(crate) fn with_last_state(self, mut last: Self) -> Self {
         let age = duration(self.now_ms.saturating_sub(last.now_ms));
-        let of_addresses =
-            last.addresses.iter_mut().flat_map(|it| [&mut it.owner, &mut it.served, &mut it.failover]);
+        let of_addresses = last
+            .addresses
+            .iter_mut()
+            .flat_map(|it| [&mut it.owner, &mut it.served, &mut it.failover]);
         let of_sites = last.sites.iter_mut().flat_map(|site| {
             site.nodes
                 .iter_mut()
@@ -99,16 +113,41 @@ impl Overview {
         {
             fact.severity = Severity::Unknown;
         }
-        let headline = Severity::Critical.of(format!("No node responds. This is the state of {age} ago"));
-        let Self { now_ms, quorum, problems, events, .. } = self;
-        Self { has_quorum: false, is_reachable: false, now_ms, headline, quorum, problems, events, ..last }
+        let headline =
+            Severity::Critical.of(format!("No node responds. This is the state of {age} ago"));
+        let Self {
+            now_ms,
+            quorum,
+            problems,
+            events,
+            ..
+        } = self;
+        Self {
+            has_quorum: false,
+            is_reachable: false,
+            now_ms,
+            headline,
+            quorum,
+            problems,
+            events,
+            ..last
+        }
     }
 }
 
 /// Returns the headline of the leader. Without one, any node knows whether there is a quorum.
 fn headline(view: &ClusterView<'_>) -> Fact {
-    let of_follower = || view.newest.health.as_ref().filter(|_| !view.newest.has_quorum);
-    match view.leader_health().or_else(of_follower).and_then(|health| health.headline.as_ref()) {
+    let of_follower = || {
+        view.newest
+            .health
+            .as_ref()
+            .filter(|_| !view.newest.has_quorum)
+    };
+    match view
+        .leader_health()
+        .or_else(of_follower)
+        .and_then(|health| health.headline.as_ref())
+    {
         Some(headline) => Severity::from(headline.severity()).of(&headline.text),
         None => Severity::Unknown.of("No leader confirms the service now"),
     }

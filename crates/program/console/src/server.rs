@@ -57,7 +57,11 @@ impl ConsoleServer {
     pub fn bind(port: u16) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         listener.set_nonblocking(true)?;
-        Ok(Self { address: listener.local_addr()?, listener, secret: random_token()? })
+        Ok(Self {
+            address: listener.local_addr()?,
+            listener,
+            secret: random_token()?,
+        })
     }
 
     /// Returns the page's URL. The secret is its fragment, which a browser sends to no server.
@@ -68,7 +72,12 @@ impl ConsoleServer {
     /// Serves requests until it is dropped. `user` is the holder of the client's certificate.
     pub async fn serve(self, client: Client, user: Principal) -> io::Result<Infallible> {
         let listener = TcpListener::from_std(self.listener)?;
-        let session = Arc::new(Session { secret: self.secret, client, user, monitor: OnceLock::new() });
+        let session = Arc::new(Session {
+            secret: self.secret,
+            client,
+            user,
+            monitor: OnceLock::new(),
+        });
         let respond = move |request: Request<_>| {
             let session = Arc::clone(&session);
             async move {
@@ -76,7 +85,12 @@ impl ConsoleServer {
                 response.unwrap_or_else(|error| error_response(&error))
             }
         };
-        Ok(twinsite_http_server::serve(listener, Limits::new(CONNECTIONS_MAX, IDLE_TIMEOUT), respond).await)
+        Ok(twinsite_http_server::serve(
+            listener,
+            Limits::new(CONNECTIONS_MAX, IDLE_TIMEOUT),
+            respond,
+        )
+        .await)
     }
 }
 
@@ -88,7 +102,8 @@ impl Session {
         }
         let path = request.uri().path();
         if path == "/" {
-            return page().map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()));
+            return page()
+                .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()));
         }
         if !has_secret(request.headers(), &self.secret) {
             return denied(
@@ -108,12 +123,18 @@ impl Session {
 
     /// Streams one line for each new overview.
     fn overviews(&self) -> Response<Body> {
-        let monitor = self.monitor.get_or_init(|| ClusterMonitor::start(&self.client)).clone();
+        let monitor = self
+            .monitor
+            .get_or_init(|| ClusterMonitor::start(&self.client))
+            .clone();
         let user = json!({ "name": self.user.to_string(), "role": self.user.role().as_str() });
         let lines = unfold((monitor, user), |(mut monitor, user)| async move {
             let overview = monitor.next().await;
             let line = format!("{}\n", json!({ "user": user, "overview": overview }));
-            Some((Ok::<_, Infallible>(Frame::data(Bytes::from(line))), (monitor, user)))
+            Some((
+                Ok::<_, Infallible>(Frame::data(Bytes::from(line))),
+                (monitor, user),
+            ))
         });
         with_headers("application/x-ndjson", Body::new(StreamBody::new(lines)))
     }
@@ -137,13 +158,21 @@ impl Session {
 /// Returns the page, which contains no data of the cluster. Only its own script may run, and it may call only this server.
 fn page() -> io::Result<Response<Body>> {
     let nonce = random_token()?;
-    let html = PAGE.replace("{nonce}", &nonce).replace("{style}", STYLE).replace("{script}", SCRIPT);
+    let html = PAGE
+        .replace("{nonce}", &nonce)
+        .replace("{style}", STYLE)
+        .replace("{script}", SCRIPT);
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'unsafe-inline'; img-src data:; \
          connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
     let mut response = with_headers("text/html; charset=utf-8", Body::new(Full::from(html)));
-    response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy.try_into().map_err(io::Error::other)?);
-    response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+    response.headers_mut().insert(
+        CONTENT_SECURITY_POLICY,
+        policy.try_into().map_err(io::Error::other)?,
+    );
+    response
+        .headers_mut()
+        .insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     Ok(response)
 }

@@ -10,7 +10,10 @@ const BAR_COLUMNS: u64 = 30;
 
 /// Returns the lines of an overview. Long texts are wrapped at `width` columns.
 pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
-    let mut screen = Screen { lines: Vec::new(), width: width.max(40) };
+    let mut screen = Screen {
+        lines: Vec::new(),
+        width: width.max(40),
+    };
     screen.fact(&overview.cluster, &overview.headline);
     screen.fact("quorum", &overview.quorum);
     for address in &overview.addresses {
@@ -29,7 +32,10 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
         screen.row(
             "",
             problem.severity,
-            &format!("{}. {} {}", problem.title, problem.consequence, problem.remedy),
+            &format!(
+                "{}. {} {}",
+                problem.title, problem.consequence, problem.remedy
+            ),
         );
         for line in &problem.details {
             screen.row("", problem.severity, &format!("- {line}"));
@@ -38,11 +44,16 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
     for site in &overview.sites {
         screen.heading(&format!("Site {}", site.name));
         for node in &site.nodes {
-            let counts = [(node.rooms.filter(|rooms| *rooms > 0), "room"), (node.connections, "connection")]
-                .into_iter();
+            let counts = [
+                (node.rooms.filter(|rooms| *rooms > 0), "room"),
+                (node.connections, "connection"),
+            ]
+            .into_iter();
             let counts = counts.filter_map(|(count, noun)| Some(counted(count?, noun)));
-            let load: String =
-                counts.chain(node.carrying.clone()).flat_map(|part| [", ".to_owned(), part]).collect();
+            let load: String = counts
+                .chain(node.carrying.clone())
+                .flat_map(|part| [", ".to_owned(), part])
+                .collect();
             screen.row(
                 &node.name,
                 node.status.severity,
@@ -50,26 +61,55 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
             );
         }
         let is_healthy = |severity| severity == Severity::Good;
-        let others: Vec<_> = site.upstreams.iter().filter(|it| !is_healthy(it.status.severity)).collect();
+        let others: Vec<_> = site
+            .upstreams
+            .iter()
+            .filter(|it| !is_healthy(it.status.severity))
+            .collect();
         if others.len() < site.upstreams.len() {
             let healthy = site.upstream_count - others.len();
-            screen.row("upstreams", Severity::Good, &format!("{healthy} of {} healthy", site.upstream_count));
+            screen.row(
+                "upstreams",
+                Severity::Good,
+                &format!("{healthy} of {} healthy", site.upstream_count),
+            );
         }
         for upstream in others {
             screen.fact(&upstream.name, &upstream.status);
         }
     }
     screen.heading("Links, Redis and certificates");
-    overview.links.iter().for_each(|link| screen.fact(&link.sites.join("-"), &link.status));
-    overview.redis.iter().for_each(|fact| screen.fact("redis", fact));
-    overview.certificates.iter().for_each(|fact| screen.fact("certificate", fact));
+    overview
+        .links
+        .iter()
+        .for_each(|link| screen.fact(&link.sites.join("-"), &link.status));
+    overview
+        .redis
+        .iter()
+        .for_each(|fact| screen.fact("redis", fact));
+    overview
+        .certificates
+        .iter()
+        .for_each(|fact| screen.fact("certificate", fact));
     screen.heading("Timeline");
     for drill in &overview.drills {
-        screen.row("drill", drill.outcome.severity, &format!("{}: {}", drill.name, drill.outcome.text));
+        screen.row(
+            "drill",
+            drill.outcome.severity,
+            &format!("{}: {}", drill.name, drill.outcome.text),
+        );
     }
-    let longest = overview.timeline.iter().map(|entry| entry.duration_ms).max().unwrap_or(0);
+    let longest = overview
+        .timeline
+        .iter()
+        .map(|entry| entry.duration_ms)
+        .max()
+        .unwrap_or(0);
     for entry in &overview.timeline {
-        let age = format!("{} ago", duration(overview.now_ms.saturating_sub(entry.began_ms)));
+        let age = format!(
+            "{} ago",
+            duration(overview.now_ms.saturating_sub(entry.began_ms))
+        );
         let text = format!(
             "{} {} {}, {}",
             bar(entry, longest),
@@ -78,7 +118,10 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
                 || duration(entry.duration_ms),
                 |ms| match ms {
                     0 => "(no outage)".to_owned(),
-                    _ => format!("(outage {})", outage_length(ms, entry.is_outage_lower_bound)),
+                    _ => format!(
+                        "(outage {})",
+                        outage_length(ms, entry.is_outage_lower_bound)
+                    ),
                 }
             ),
             entry.outcome.text
@@ -91,7 +134,9 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
 /// Draws the duration of an entry to scale.
 fn bar(entry: &TimelineEntry, longest_ms: u64) -> String {
     let filled = (entry.duration_ms * BAR_COLUMNS).div_ceil(longest_ms.max(1));
-    (0..BAR_COLUMNS).map(|column| if column < filled { '#' } else { '.' }).collect()
+    (0..BAR_COLUMNS)
+        .map(|column| if column < filled { '#' } else { '.' })
+        .collect()
 }
 
 struct Screen {
@@ -117,13 +162,17 @@ impl Screen {
             Severity::Warning => ("! ", AnsiColor::Yellow),
             Severity::Critical => ("!!", AnsiColor::Red),
         };
-        let (style, label) = (colour.on_default().bold(), format!("{:<12}", one_line(label)));
+        let (style, label) = (
+            colour.on_default().bold(),
+            format!("{:<12}", one_line(label)),
+        );
         let indent = label.chars().count() + 4;
         let (mut line, mut columns) = (format!(" {style}{mark}{style:#} {label}"), indent);
         for word in one_line(text).split(' ') {
             let length = word.chars().count() + 1;
             if columns + length > self.width && columns > indent {
-                self.lines.push(std::mem::replace(&mut line, " ".repeat(indent)));
+                self.lines
+                    .push(std::mem::replace(&mut line, " ".repeat(indent)));
                 columns = indent;
             }
             line += &format!(" {word}");

@@ -62,7 +62,9 @@ pub enum CertificateProblem {
     )]
     OtherAuthority,
     /// The certificate belongs to another node.
-    #[error("the certificate belongs to {found}, this node is {expected}: give it its own certificate")]
+    #[error(
+        "the certificate belongs to {found}, this node is {expected}: give it its own certificate"
+    )]
     OtherNode {
         /// The certificate's URI names.
         found: String,
@@ -79,8 +81,12 @@ impl CertificateStatus {
 
     /// Reads a certificate chain and the CA certificate, both in PEM.
     pub fn read(authority: &[u8], chain: &[u8]) -> Option<Self> {
-        let chain: Vec<_> = CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>().ok()?;
-        let authorities: Vec<_> = CertificateDer::pem_slice_iter(authority).collect::<Result<_, _>>().ok()?;
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
+            .collect::<Result<_, _>>()
+            .ok()?;
+        let authorities: Vec<_> = CertificateDer::pem_slice_iter(authority)
+            .collect::<Result<_, _>>()
+            .ok()?;
         let (own, intermediates) = chain.split_first()?;
         let (_, certificate) = X509Certificate::from_der(own).ok()?;
         let ends = authorities.iter().filter_map(|authority| {
@@ -104,10 +110,19 @@ impl CertificateStatus {
     }
 
     /// Returns the reason why peers would reject the certificate from `node` at `now`; `None` if they accept it.
-    pub fn problem(&self, cluster: &ClusterName, node: NodeId, now: WallTime) -> Option<CertificateProblem> {
+    pub fn problem(
+        &self,
+        cluster: &ClusterName,
+        node: NodeId,
+        now: WallTime,
+    ) -> Option<CertificateProblem> {
         let expected = Principal::Node(node).uri(cluster);
         if !self.names.contains(&expected) {
-            let found = if self.names.is_empty() { "no node".to_owned() } else { self.names.join(", ") };
+            let found = if self.names.is_empty() {
+                "no node".to_owned()
+            } else {
+                self.names.join(", ")
+            };
             return Some(CertificateProblem::OtherNode { found, expected });
         }
         self.unusable(now)
@@ -118,7 +133,10 @@ impl CertificateStatus {
         if !self.signed {
             Some(CertificateProblem::OtherAuthority)
         } else if now < self.begins {
-            Some(CertificateProblem::NotYetValid { begins: self.begins, now })
+            Some(CertificateProblem::NotYetValid {
+                begins: self.begins,
+                now,
+            })
         } else if now > self.ends {
             Some(CertificateProblem::Ended(self.ends))
         } else {
@@ -167,11 +185,16 @@ fn is_signed(
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities.iter().cloned());
     let provider = Arc::new(twinsite_connector::crypto_provider());
-    let Ok(verifier) = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build() else {
+    let Ok(verifier) =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()
+    else {
         return false;
     };
-    let valid_at = UnixTime::since_unix_epoch(Duration::from_millis(begins.0) + Duration::from_secs(1));
-    verifier.verify_client_cert(own, intermediates, valid_at).is_ok()
+    let valid_at =
+        UnixTime::since_unix_epoch(Duration::from_millis(begins.0) + Duration::from_secs(1));
+    verifier
+        .verify_client_cert(own, intermediates, valid_at)
+        .is_ok()
 }
 
 /// Serial number of a certificate.
@@ -181,7 +204,11 @@ pub fn serial(certificate: &CertificateDer<'_>) -> Option<CertificateSerial> {
 }
 
 fn wall_time(at: ASN1Time) -> WallTime {
-    WallTime(u64::try_from(at.timestamp()).unwrap_or(0).saturating_mul(1_000))
+    WallTime(
+        u64::try_from(at.timestamp())
+            .unwrap_or(0)
+            .saturating_mul(1_000),
+    )
 }
 
 /// The date of a point in time, as `2029-03-26`.
@@ -191,9 +218,13 @@ pub fn day(at: WallTime) -> String {
 
 /// Whether the first certificate of a PEM text names itself as its issuer.
 pub fn is_self_signed(pem: &str) -> bool {
-    let parts = x509_parser::pem::Pem::iter_from_buffer(pem.trim_start_matches('\u{feff}').as_bytes());
+    let parts =
+        x509_parser::pem::Pem::iter_from_buffer(pem.trim_start_matches('\u{feff}').as_bytes());
     let first = parts.flatten().find(|part| part.label == "CERTIFICATE");
-    first.is_some_and(|part| part.parse_x509().is_ok_and(|it| it.issuer().as_raw() == it.subject().as_raw()))
+    first.is_some_and(|part| {
+        part.parse_x509()
+            .is_ok_and(|it| it.issuer().as_raw() == it.subject().as_raw())
+    })
 }
 
 #[cfg(test)]
@@ -220,32 +251,53 @@ mod tests {
         let problem = |now| status.problem(&meet(), NODE, now);
         assert_eq!(problem(status.begins), None);
         assert_eq!(problem(status.ends), None);
-        assert_eq!(problem(status.ends.plus(DAY)), Some(CertificateProblem::Ended(status.ends)));
+        assert_eq!(
+            problem(status.ends.plus(DAY)),
+            Some(CertificateProblem::Ended(status.ends))
+        );
         let (begins, now) = (status.begins, WallTime(status.begins.0 - 1));
-        assert_eq!(problem(now), Some(CertificateProblem::NotYetValid { begins, now }));
+        assert_eq!(
+            problem(now),
+            Some(CertificateProblem::NotYetValid { begins, now })
+        );
         assert!(status.authority_ends > status.ends);
     }
 
     #[test]
     fn a_certificate_of_another_node_or_authority_is_refused() {
         let authority = CertificateAuthority::new(&meet()).unwrap();
-        let other = CertificateAuthority::new(&meet()).unwrap().node(NODE, &[]).unwrap();
+        let other = CertificateAuthority::new(&meet())
+            .unwrap()
+            .node(NODE, &[])
+            .unwrap();
         let other = status(&authority, &other.certificate);
         let now = other.begins.plus(DAY);
-        assert_eq!(other.problem(&meet(), NODE, now), Some(CertificateProblem::OtherAuthority));
+        assert_eq!(
+            other.problem(&meet(), NODE, now),
+            Some(CertificateProblem::OtherAuthority)
+        );
 
         let own = status(&authority, &authority.node(NODE, &[]).unwrap().certificate);
         let message = own.problem(&meet(), NodeId(4), now).unwrap().to_string();
         assert!(
-            message.contains("belongs to twinsite://meet/node/3, this node is twinsite://meet/node/4"),
+            message
+                .contains("belongs to twinsite://meet/node/3, this node is twinsite://meet/node/4"),
             "{message}"
         );
 
-        let ada = authority.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();
+        let ada = authority
+            .person(Role::Admin, &PersonName::new("ada").unwrap())
+            .unwrap();
         let ada = status(&authority, &ada.certificate);
         assert_eq!(ada.unusable(now), None);
-        assert!(matches!(ada.problem(&meet(), NODE, now), Some(CertificateProblem::OtherNode { .. })));
-        assert_eq!(CertificateStatus::read(authority.pem().as_bytes(), b"nonsense"), None);
+        assert!(matches!(
+            ada.problem(&meet(), NODE, now),
+            Some(CertificateProblem::OtherNode { .. })
+        ));
+        assert_eq!(
+            CertificateStatus::read(authority.pem().as_bytes(), b"nonsense"),
+            None
+        );
     }
 
     #[test]

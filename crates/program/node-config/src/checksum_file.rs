@@ -38,14 +38,19 @@ fn give_to_owner_of(directory: &Path, file: &fs::File) -> io::Result<()> {
 
 /// Returns the file's content; `None` if the file does not exist.
 pub fn read(directory: &Path, name: &str) -> Result<Option<String>, ChecksumFileError> {
-    let bytes = match twinsite_diagnostics::read_bytes(&directory.join(name), crate::config::FILE_BYTES_MAX) {
+    let bytes = match twinsite_diagnostics::read_bytes(
+        &directory.join(name),
+        crate::config::FILE_BYTES_MAX,
+    ) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     let damaged = |what: &str| ChecksumFileError::Damaged(format!("{name}: {what}"));
     let text = String::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
-    let parts = text.strip_suffix('\n').and_then(|text| text.split_once('\n'));
+    let parts = text
+        .strip_suffix('\n')
+        .and_then(|text| text.split_once('\n'));
     let (content, sum) = parts.ok_or_else(|| damaged("its checksum is missing"))?;
     if sum != checksum(content) {
         return Err(damaged("its checksum does not match"));
@@ -78,7 +83,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert!(read(folder.path(), "count").unwrap().is_none());
         write(folder.path(), "count", "1234").unwrap();
-        assert_eq!(read(folder.path(), "count").unwrap().as_deref(), Some("1234"));
+        assert_eq!(
+            read(folder.path(), "count").unwrap().as_deref(),
+            Some("1234")
+        );
         let path = folder.path().join("count");
         let whole = fs::read(&path).unwrap();
         for at in 0..whole.len() {
@@ -87,13 +95,19 @@ mod tests {
                 flipped[at] ^= 1 << bit;
                 fs::write(&path, flipped).unwrap();
                 assert!(
-                    matches!(read(folder.path(), "count"), Err(ChecksumFileError::Damaged(_))),
+                    matches!(
+                        read(folder.path(), "count"),
+                        Err(ChecksumFileError::Damaged(_))
+                    ),
                     "{at}.{bit}"
                 );
             }
             fs::write(&path, &whole[..at]).unwrap();
             assert!(
-                matches!(read(folder.path(), "count"), Err(ChecksumFileError::Damaged(_))),
+                matches!(
+                    read(folder.path(), "count"),
+                    Err(ChecksumFileError::Damaged(_))
+                ),
                 "cut at {at}"
             );
         }

@@ -167,8 +167,14 @@ impl TryFrom<String> for CommandLine {
     type Error = CommandLineError;
     fn try_from(text: String) -> Result<Self, CommandLineError> {
         let mut words = shlex::split(&text).ok_or(CommandLineError)?.into_iter();
-        let program = words.next().filter(|program| !program.is_empty()).ok_or(CommandLineError)?;
-        Ok(Self { program, arguments: words.collect() })
+        let program = words
+            .next()
+            .filter(|program| !program.is_empty())
+            .ok_or(CommandLineError)?;
+        Ok(Self {
+            program,
+            arguments: words.collect(),
+        })
     }
 }
 
@@ -237,16 +243,24 @@ pub struct LabConfig {
 impl NodeConfig {
     /// Returns the interface that has the address while this host owns it. `None` unless the provider is netlink.
     pub fn interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
-        (ip.provider == ProviderKind::Netlink).then(|| self.named_interface(ip)).flatten()
+        (ip.provider == ProviderKind::Netlink)
+            .then(|| self.named_interface(ip))
+            .flatten()
     }
 
     /// Returns the interface on which this host permanently configures a routed address, if any.
     pub fn permanent_interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
-        ip.provider.is_routed().then(|| self.named_interface(ip)).flatten()
+        ip.provider
+            .is_routed()
+            .then(|| self.named_interface(ip))
+            .flatten()
     }
 
     fn named_interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
-        self.interfaces.get(&ip.name).or(ip.interface.as_ref()).cloned()
+        self.interfaces
+            .get(&ip.name)
+            .or(ip.interface.as_ref())
+            .cloned()
     }
 }
 
@@ -269,14 +283,21 @@ pub fn read_node(path: &Path) -> Result<NodeConfig, FileError> {
 }
 
 fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
-    if text.matches([',', '=', '.', '[', '{']).nth(SEPARATORS_MAX).is_some() {
+    if text
+        .matches([',', '=', '.', '[', '{'])
+        .nth(SEPARATORS_MAX)
+        .is_some()
+    {
         let problem = format!(
             "the file has more than {SEPARATORS_MAX} keys and values; check the path, or shorten the file"
         );
-        return Err(FileError::new(path.display(), twinsite_diagnostics::Diagnostic::new(problem)));
+        return Err(FileError::new(
+            path.display(),
+            twinsite_diagnostics::Diagnostic::new(problem),
+        ));
     }
-    let mut node: NodeConfig =
-        parse_toml(text).map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
+    let mut node: NodeConfig = parse_toml(text)
+        .map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
     path.clone_into(&mut node.file);
     let base = path.parent().unwrap_or(Path::new("."));
     absolutize(&mut node, base, service_manager::credentials().as_deref());
@@ -284,8 +305,13 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
 }
 
 /// Points to `cluster.toml` if a key that is unknown in `node.toml` is one of the specification.
-fn with_right_file(mut diagnostic: twinsite_diagnostics::Diagnostic) -> twinsite_diagnostics::Diagnostic {
-    let key = diagnostic.key.as_ref().filter(|_| diagnostic.message.starts_with("unknown key"));
+fn with_right_file(
+    mut diagnostic: twinsite_diagnostics::Diagnostic,
+) -> twinsite_diagnostics::Diagnostic {
+    let key = diagnostic
+        .key
+        .as_ref()
+        .filter(|_| diagnostic.message.starts_with("unknown key"));
     let schema = crate::schemas::cluster();
     let is_known = |key: &String| {
         let table = |table, name| child_schema(&schema, table, name);
@@ -303,7 +329,9 @@ fn child_schema<'a>(
     table: &'a serde_json::Value,
     name: &str,
 ) -> Option<&'a serde_json::Value> {
-    let referenced = table["$ref"].as_str().and_then(|pointer| root.pointer(pointer.strip_prefix('#')?));
+    let referenced = table["$ref"]
+        .as_str()
+        .and_then(|pointer| root.pointer(pointer.strip_prefix('#')?));
     referenced.unwrap_or(table)["properties"].get(name)
 }
 
@@ -333,29 +361,50 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
     let text = read_text(path, FILE_BYTES_MAX)?;
     let node = parse_node(path, &text)?;
     let contradiction = |key: &str, problem: String| {
-        FileError::new(path.display(), KeyPositions::of(&text).diagnostic(key, problem))
+        FileError::new(
+            path.display(),
+            KeyPositions::of(&text).diagnostic(key, problem),
+        )
     };
     if let Some((key, problem)) = sizes::oversized(&node) {
         return Err(contradiction(key, problem));
     }
-    let announce = node.announce.iter().map(|announce| ("announce.listen", announce.listen));
-    let mut listeners = announce.chain(node.redis.iter().map(|redis| ("redis.listen", redis.listen)));
+    let announce = node
+        .announce
+        .iter()
+        .map(|announce| ("announce.listen", announce.listen));
+    let mut listeners = announce.chain(
+        node.redis
+            .iter()
+            .map(|redis| ("redis.listen", redis.listen)),
+    );
     if let Some((key, listen)) = listeners.find(|(_, listen)| !listen.ip().is_loopback()) {
         return Err(contradiction(
             key,
             format!("{listen} is reachable from other hosts; use 127.0.0.1 or [::1]"),
         ));
     }
-    let exclusions = exclusions_file::read(&node.cluster_file.with_file_name(exclusions_file::NAME))?;
+    let exclusions =
+        exclusions_file::read(&node.cluster_file.with_file_name(exclusions_file::NAME))?;
     // A change in the cluster must not keep a node from starting, so `node.toml` is not checked against it.
     if let Some(KnownSpec { node: id, spec, .. }) = KnownSpec::current(&node)
         && let Some(me) = spec.node(id).cloned()
     {
-        return Ok(HostConfig { node, spec, me, exclusions });
+        return Ok(HostConfig {
+            node,
+            spec,
+            me,
+            exclusions,
+        });
     }
     let spec = read_cluster(&node.cluster_file)?;
     let me = own_entry(&node, &spec, contradiction)?;
-    Ok(HostConfig { node, spec, me, exclusions })
+    Ok(HostConfig {
+        node,
+        spec,
+        me,
+        exclusions,
+    })
 }
 
 /// Checks `node.toml` against the specification that it names, and returns this node's entry.
@@ -395,8 +444,11 @@ fn own_entry(
     for (index, instance) in node.instances.iter().enumerate() {
         let key = format!("instance[{}].upstream", index + 1);
         let upstream = spec.upstream(&instance.upstream).ok_or_else(|| {
-            let problem =
-                format!("there is no upstream `{}` in {}", instance.upstream, cluster_path.display());
+            let problem = format!(
+                "there is no upstream `{}` in {}",
+                instance.upstream,
+                cluster_path.display()
+            );
             contradiction(&key, problem)
         })?;
         if upstream.site != me.site {
@@ -421,32 +473,62 @@ impl NodeConfig {
 
     /// Returns the node's own files and directories, which no route may publish.
     pub fn private_paths(&self) -> Vec<PathBuf> {
-        let beside = ["node.toml", "client.toml", exclusions_file::NAME, "credentials"]
-            .map(|name| self.cluster_file.with_file_name(name));
-        let named = [&self.data, &self.cluster_file, &self.tls.key].into_iter().chain(&self.access_log);
-        named.cloned().chain(beside).chain(self.secret_files()).collect()
+        let beside = [
+            "node.toml",
+            "client.toml",
+            exclusions_file::NAME,
+            "credentials",
+        ]
+        .map(|name| self.cluster_file.with_file_name(name));
+        let named = [&self.data, &self.cluster_file, &self.tls.key]
+            .into_iter()
+            .chain(&self.access_log);
+        named
+            .cloned()
+            .chain(beside)
+            .chain(self.secret_files())
+            .collect()
     }
 }
 
 fn short_secrets(node: &mut NodeConfig) -> impl Iterator<Item = &mut PathBuf> {
-    let store = [node.sessions.username_file.as_mut(), node.sessions.password_file.as_mut()];
-    let sentinel = node
-        .redis
-        .iter_mut()
-        .flat_map(|redis| [redis.sentinel_username_file.as_mut(), redis.sentinel_password_file.as_mut()]);
-    store.into_iter().chain(sentinel).flatten().chain(node.notify.secrets())
+    let store = [
+        node.sessions.username_file.as_mut(),
+        node.sessions.password_file.as_mut(),
+    ];
+    let sentinel = node.redis.iter_mut().flat_map(|redis| {
+        [
+            redis.sentinel_username_file.as_mut(),
+            redis.sentinel_password_file.as_mut(),
+        ]
+    });
+    store
+        .into_iter()
+        .chain(sentinel)
+        .flatten()
+        .chain(node.notify.secrets())
 }
 
 fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
     let resolve = |path: &mut PathBuf| *path = secret(path, base, credentials);
     let tls = [&mut node.tls.ca, &mut node.tls.cert, &mut node.tls.key];
-    tls.into_iter().chain(&mut node.sessions.ca_file).for_each(resolve);
+    tls.into_iter()
+        .chain(&mut node.sessions.ca_file)
+        .for_each(resolve);
     short_secrets(node).for_each(resolve);
     let password = secret(Path::new("credentials/redis.password"), base, credentials);
     node.sessions.default_password_file = password.exists().then_some(password);
-    let instances = node.instances.iter_mut().map(|instance| &mut instance.announced_file);
-    let sockets = node.redis.iter_mut().filter_map(|redis| redis.socket.as_mut());
-    let others = [&mut node.cluster_file, &mut node.data].into_iter().chain(node.access_log.as_mut());
+    let instances = node
+        .instances
+        .iter_mut()
+        .map(|instance| &mut instance.announced_file);
+    let sockets = node
+        .redis
+        .iter_mut()
+        .filter_map(|redis| redis.socket.as_mut());
+    let others = [&mut node.cluster_file, &mut node.data]
+        .into_iter()
+        .chain(node.access_log.as_mut());
     for path in others.chain(instances).chain(sockets) {
         *path = base.join(&*path);
     }
@@ -456,8 +538,11 @@ fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
 /// Resolves the path of a secret. Prefers the service manager's credentials to the configured path. The same
 /// `node.toml` thus works for root and for the service, whose user cannot read the original files.
 fn secret(path: &Path, base: &Path, credentials: Option<&Path>) -> PathBuf {
-    let given = credentials.and_then(|folder| Some(folder.join(service_manager::credential_name(path)?)));
-    given.filter(|given| given.exists()).unwrap_or_else(|| base.join(path))
+    let given =
+        credentials.and_then(|folder| Some(folder.join(service_manager::credential_name(path)?)));
+    given
+        .filter(|given| given.exists())
+        .unwrap_or_else(|| base.join(path))
 }
 
 #[cfg(test)]
@@ -468,16 +553,30 @@ mod tests {
 
     #[test]
     fn a_key_of_the_specification_is_sent_to_its_file() {
-        let error = |text: &str| parse_node(Path::new("node.toml"), text).unwrap_err().to_string();
-        for text in ["[redis.sentinel]\nname = 'main'", "[acme]\naccept_terms = true"] {
-            assert!(error(text).contains("belongs in cluster.toml"), "{}", error(text));
+        let error = |text: &str| {
+            parse_node(Path::new("node.toml"), text)
+                .unwrap_err()
+                .to_string()
+        };
+        for text in [
+            "[redis.sentinel]\nname = 'main'",
+            "[acme]\naccept_terms = true",
+        ] {
+            assert!(
+                error(text).contains("belongs in cluster.toml"),
+                "{}",
+                error(text)
+            );
         }
         assert!(error("[redis]\nlisten_at = 1").contains("did you mean `listen`"));
     }
 
     #[test]
     fn too_many_values_are_refused_before_parsing() {
-        let error = parse_node(Path::new("node.toml"), &format!("a = [{}]", "{},".repeat(SEPARATORS_MAX)));
+        let error = parse_node(
+            Path::new("node.toml"),
+            &format!("a = [{}]", "{},".repeat(SEPARATORS_MAX)),
+        );
         assert!(error.unwrap_err().to_string().contains("keys and values"));
     }
 
@@ -488,10 +587,22 @@ mod tests {
         fs::create_dir(&credentials).unwrap();
         fs::write(credentials.join("credentials_node.key"), "key").unwrap();
         let look = |path: &str| secret(Path::new(path), &base, Some(&credentials));
-        assert_eq!(look("credentials/node.key"), credentials.join("credentials_node.key"));
-        assert_eq!(look("credentials/node.pem"), base.join("credentials/node.pem"));
-        assert_eq!(look("/elsewhere/node.key"), Path::new("/elsewhere/node.key"));
-        assert_eq!(secret(Path::new("credentials/node.key"), &base, None), base.join("credentials/node.key"));
+        assert_eq!(
+            look("credentials/node.key"),
+            credentials.join("credentials_node.key")
+        );
+        assert_eq!(
+            look("credentials/node.pem"),
+            base.join("credentials/node.pem")
+        );
+        assert_eq!(
+            look("/elsewhere/node.key"),
+            Path::new("/elsewhere/node.key")
+        );
+        assert_eq!(
+            secret(Path::new("credentials/node.key"), &base, None),
+            base.join("credentials/node.key")
+        );
     }
 
     proptest::proptest! {

@@ -43,20 +43,35 @@ struct RemovedEntry {
 }
 
 fn serial<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CertificateSerial, D::Error> {
-    String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    String::deserialize(deserializer)?
+        .parse()
+        .map_err(serde::de::Error::custom)
 }
 
 /// Reads the file. A missing file is an empty list. Any other failure is an error, and so is a dangling link.
 pub fn read(path: &Path) -> Result<Exclusions, FileError> {
-    if path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+    if path
+        .symlink_metadata()
+        .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    {
         return Ok(Exclusions::default());
     }
     let file: ExclusionsFile = read_toml(path, FILE_BYTES_MAX)?;
     let withdrawn = file.withdrawn.into_iter().map(|entry| {
-        (entry.serial, Withdrawal { since: entry.since_ms, by: entry.by, reason: entry.reason })
+        (
+            entry.serial,
+            Withdrawal {
+                since: entry.since_ms,
+                by: entry.by,
+                reason: entry.reason,
+            },
+        )
     });
     let removed = file.removed.into_iter().map(|entry| (entry.id, entry.name));
-    Ok(Exclusions { withdrawn: withdrawn.collect(), removed: removed.collect() })
+    Ok(Exclusions {
+        withdrawn: withdrawn.collect(),
+        removed: removed.collect(),
+    })
 }
 
 /// Returns the text of the file.
@@ -100,16 +115,27 @@ mod tests {
         assert!(load(&config).unwrap().exclusions.is_empty());
 
         let reason = "\"stolen\" \\ 'laptop'\n\0\u{7f}\u{202e}é".to_owned();
-        let withdrawal = Withdrawal { since: WallTime(u64::MAX), by: "admin ada".to_owned(), reason };
+        let withdrawal = Withdrawal {
+            since: WallTime(u64::MAX),
+            by: "admin ada".to_owned(),
+            reason,
+        };
         let exclusions = Exclusions {
             withdrawn: [("4f1c".parse().unwrap(), withdrawal)].into(),
-            removed: [(NodeId(7), Some("gra-7".parse().unwrap())), (NodeId(8), None)].into(),
+            removed: [
+                (NodeId(7), Some("gra-7".parse().unwrap())),
+                (NodeId(8), None),
+            ]
+            .into(),
         };
         let text = to_text(&exclusions);
         fs::write(&file, &text).unwrap();
         assert_eq!(load(&config).unwrap().exclusions, exclusions);
 
-        for damaged in [text.replace("4f1c", "4g1c"), text.replace("[[removed]]", "[[remove]]")] {
+        for damaged in [
+            text.replace("4f1c", "4g1c"),
+            text.replace("[[removed]]", "[[remove]]"),
+        ] {
             fs::write(&file, damaged).unwrap();
             let error = load(&config).unwrap_err().to_string();
             assert!(error.contains("exclusions.toml:"), "{error}");

@@ -56,15 +56,26 @@ impl TlsCredentials {
     /// Reads the three files.
     pub fn load(tls: &TlsConfig) -> Result<Self, CredentialsError> {
         let read = |path: &Path| {
-            twinsite_connector::read_lenient_pem(path)
-                .map_err(|source| CredentialsError::Read { path: path.to_owned(), source })
+            twinsite_connector::read_lenient_pem(path).map_err(|source| CredentialsError::Read {
+                path: path.to_owned(),
+                source,
+            })
         };
-        Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
+        Self {
+            ca: read(&tls.ca)?,
+            cert: read(&tls.cert)?,
+            key: read(&tls.key)?,
+        }
+        .checked(tls)
     }
 
     /// Builds credentials from PEM texts. Errors name them `authority`, `certificate` and `key`.
     pub fn from_pem(ca: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> Result<Self, CredentialsError> {
-        let names = TlsConfig { ca: "authority".into(), cert: "certificate".into(), key: "key".into() };
+        let names = TlsConfig {
+            ca: "authority".into(),
+            cert: "certificate".into(),
+            key: "key".into(),
+        };
         Self { ca, cert, key }.checked(&names)
     }
 
@@ -74,7 +85,10 @@ impl TlsCredentials {
         }
         if let Err(error) = PrivateKeyDer::from_pem_slice(&self.key) {
             let problem = twinsite_connector::key_problem(&self.key, &error);
-            return Err(CredentialsError::Unusable { path: tls.key.clone(), problem });
+            return Err(CredentialsError::Unusable {
+                path: tls.key.clone(),
+                problem,
+            });
         }
         Ok(self)
     }
@@ -91,8 +105,16 @@ impl TlsCredentials {
         if names.contains(&expected) {
             Ok(())
         } else {
-            let found = if names.is_empty() { "no node (no URI name)".to_owned() } else { names.join(", ") };
-            Err(CredentialsError::Other { path: path.to_owned(), found, expected })
+            let found = if names.is_empty() {
+                "no node (no URI name)".to_owned()
+            } else {
+                names.join(", ")
+            };
+            Err(CredentialsError::Other {
+                path: path.to_owned(),
+                found,
+                expected,
+            })
         }
     }
 
@@ -119,7 +141,8 @@ impl TlsCredentials {
         let authorities = CertificateDer::pem_slice_iter(&self.ca).collect::<Result<Vec<_>, _>>();
         roots.add_parsable_certificates(authorities.map_err(|error| authority(&error))?);
         let provider = Arc::new(twinsite_connector::crypto_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
         let verifier = verifier.build().map_err(|error| authority(&error))?;
         let chain = CertificateDer::pem_slice_iter(&self.cert).collect::<Result<Vec<_>, _>>();
         let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| own(&error))?;
@@ -135,7 +158,11 @@ impl TlsCredentials {
 
     /// Returns the TLS settings for a client of the public API.
     pub fn client(&self) -> ClientTls {
-        ClientTls { ca: self.ca.clone(), cert: self.cert.clone(), key: self.key.clone() }
+        ClientTls {
+            ca: self.ca.clone(),
+            cert: self.cert.clone(),
+            key: self.key.clone(),
+        }
     }
 
     /// Returns the TLS settings for peer connections. The peer's certificate must name the expected node.
@@ -155,20 +182,34 @@ fn first_certificate(path: &Path, pem: &[u8]) -> Result<CertificateDer<'static>,
 pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     use x509_parser::extensions::GeneralName;
     use x509_parser::prelude::{FromDer, X509Certificate};
-    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Vec::new() };
-    let Ok(Some(names)) = parsed.subject_alternative_name() else { return Vec::new() };
-    let uris = names.value.general_names.iter().filter_map(|name| match name {
-        GeneralName::URI(uri) => Some((*uri).to_owned()),
-        _ => None,
-    });
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return Vec::new();
+    };
+    let Ok(Some(names)) = parsed.subject_alternative_name() else {
+        return Vec::new();
+    };
+    let uris = names
+        .value
+        .general_names
+        .iter()
+        .filter_map(|name| match name {
+            GeneralName::URI(uri) => Some((*uri).to_owned()),
+            _ => None,
+        });
     uris.collect()
 }
 
 /// Identifies the caller of the public API from its certificate: a node or a person of this cluster.
-pub fn caller(cluster: &ClusterName, certificates: &[CertificateDer<'_>]) -> Result<Principal, ApiError> {
+pub fn caller(
+    cluster: &ClusterName,
+    certificates: &[CertificateDer<'_>],
+) -> Result<Principal, ApiError> {
     let names = certificates.first().map(uri_names).unwrap_or_default();
-    names.iter().find_map(|name| Principal::of_uri(cluster, name)).ok_or_else(|| {
-        let problem = format!("the certificate names no node or user of cluster {cluster}");
-        ApiError::new(ErrorReason::PermissionDenied, problem)
-    })
+    names
+        .iter()
+        .find_map(|name| Principal::of_uri(cluster, name))
+        .ok_or_else(|| {
+            let problem = format!("the certificate names no node or user of cluster {cluster}");
+            ApiError::new(ErrorReason::PermissionDenied, problem)
+        })
 }

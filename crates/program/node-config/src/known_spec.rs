@@ -42,7 +42,9 @@ impl KnownSpec {
         is_changed
             && read_cluster(&config.cluster_file).is_ok_and(|file| {
                 file.cluster != self.spec.cluster
-                    || file.node_named(&config.node).is_some_and(|me| me.id != self.node)
+                    || file
+                        .node_named(&config.node)
+                        .is_some_and(|me| me.id != self.node)
             })
     }
 
@@ -74,9 +76,14 @@ impl KnownSpec {
     /// Stores a specification, unless it is stored already or lacks the node.
     pub fn store(config: &NodeConfig, node: NodeId, spec: &ClusterSpec) -> io::Result<()> {
         let stored = Self::current(config);
-        let file_checksum =
-            stored.as_ref().map_or_else(|| file_checksum(config), |stored| stored.file_checksum);
-        let known = Self { node, spec: spec.clone(), file_checksum };
+        let file_checksum = stored
+            .as_ref()
+            .map_or_else(|| file_checksum(config), |stored| stored.file_checksum);
+        let known = Self {
+            node,
+            spec: spec.clone(),
+            file_checksum,
+        };
         if spec.node(node).is_none() || stored.as_ref() == Some(&known) {
             return Ok(());
         }
@@ -86,8 +93,10 @@ impl KnownSpec {
 
 /// Returns `None` if there is no file.
 fn file_checksum(config: &NodeConfig) -> Option<u32> {
-    let text =
-        config.cluster_file.exists().then(|| read_cluster_text(&config.cluster_file).unwrap_or_default());
+    let text = config
+        .cluster_file
+        .exists()
+        .then(|| read_cluster_text(&config.cluster_file).unwrap_or_default());
     text.map(|text| crc32c::crc32c(text.as_bytes()))
 }
 
@@ -105,7 +114,10 @@ mod tests {
     #[test]
     fn the_agreed_specification_replaces_the_file() {
         let folder = tempfile::tempdir().unwrap();
-        let (config, file) = (folder.path().join("node.toml"), folder.path().join("cluster.toml"));
+        let (config, file) = (
+            folder.path().join("node.toml"),
+            folder.path().join("cluster.toml"),
+        );
         fs::write(&config, NODE).unwrap();
         fs::write(&file, CLUSTER).unwrap();
         let first = load(&config).unwrap();
@@ -117,19 +129,43 @@ mod tests {
         assert_eq!(load(&config).unwrap().spec, agreed);
 
         KnownSpec::store(&first.node, NodeId(99), &first.spec).unwrap();
-        assert_eq!(load(&config).unwrap().spec, agreed, "a specification without this node is not stored");
-        assert_eq!(KnownSpec::ignored_file(&first.node), None, "the file of the first start is no mistake");
+        assert_eq!(
+            load(&config).unwrap().spec,
+            agreed,
+            "a specification without this node is not stored"
+        );
+        assert_eq!(
+            KnownSpec::ignored_file(&first.node),
+            None,
+            "the file of the first start is no mistake"
+        );
         fs::write(&file, format!("{CLUSTER}# edited\n")).unwrap();
         assert_eq!(load(&config).unwrap().spec, agreed);
         KnownSpec::store(&first.node, first.me.id, &agreed).unwrap();
-        assert!(KnownSpec::ignored_file(&first.node).unwrap().contains("cluster.toml differs"));
+        assert!(
+            KnownSpec::ignored_file(&first.node)
+                .unwrap()
+                .contains("cluster.toml differs")
+        );
         KnownSpec::store(&first.node, first.me.id, &first.spec).unwrap();
-        assert_eq!(KnownSpec::ignored_file(&first.node), None, "the edit has been applied");
+        assert_eq!(
+            KnownSpec::ignored_file(&first.node),
+            None,
+            "the edit has been applied"
+        );
         KnownSpec::store(&first.node, first.me.id, &agreed).unwrap();
         assert_eq!(KnownSpec::foreign_data(&first.node), None);
         fs::write(&file, CLUSTER.replacen("id = 1\n", "id = 9\n", 1)).unwrap();
-        assert_eq!(load(&config).unwrap().me.id, NodeId(9), "the host has been replaced");
-        assert!(KnownSpec::foreign_data(&first.node).unwrap().contains("the id 1"));
+        assert_eq!(
+            load(&config).unwrap().me.id,
+            NodeId(9),
+            "the host has been replaced"
+        );
+        assert!(
+            KnownSpec::foreign_data(&first.node)
+                .unwrap()
+                .contains("the id 1")
+        );
         fs::remove_file(&file).unwrap();
         assert_eq!(load(&config).unwrap().spec, agreed);
         fs::write(&file, CLUSTER).unwrap();

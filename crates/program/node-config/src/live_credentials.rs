@@ -72,13 +72,18 @@ struct StoredCredentials {
 impl CredentialFiles {
     /// Returns the locations for a node's configuration.
     pub fn of(node: &NodeConfig) -> Self {
-        Self { configured: node.tls.clone(), data: node.data.clone() }
+        Self {
+            configured: node.tls.clone(),
+            data: node.data.clone(),
+        }
     }
 
     /// Returns the most recently issued credentials that are valid now. Falls back to the configured files.
     pub fn newest(&self, now: WallTime) -> Result<TlsCredentials, CredentialsError> {
         let configured = TlsCredentials::load(&self.configured)?;
-        let kept = self.read_stored().filter(|kept| is_newer(kept, &configured, now));
+        let kept = self
+            .read_stored()
+            .filter(|kept| is_newer(kept, &configured, now));
         Ok(kept.unwrap_or(configured))
     }
 
@@ -91,12 +96,20 @@ impl CredentialFiles {
             }
         };
         let kept: StoredCredentials = serde_json::from_str(&text).ok()?;
-        let kept = TlsCredentials::from_pem(kept.authority.into(), kept.certificate.into(), kept.key.into());
+        let kept = TlsCredentials::from_pem(
+            kept.authority.into(),
+            kept.certificate.into(),
+            kept.key.into(),
+        );
         kept.ok().filter(|kept| kept.server().is_ok())
     }
 
     /// Checks that new credentials are valid, and belong to the cluster's authority.
-    fn check(&self, new: &TlsCredentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
+    fn check(
+        &self,
+        new: &TlsCredentials,
+        now: WallTime,
+    ) -> Result<CertificateStatus, InstallError> {
         new.server()?;
         let status = CertificateStatus::of(new)?;
         status.unusable(now).map_or(Ok(()), Err)?;
@@ -108,7 +121,11 @@ impl CredentialFiles {
     }
 
     /// Stores new credentials in the data directory, where the running processes of this host find them.
-    pub fn install(&self, new: &TlsCredentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
+    pub fn install(
+        &self,
+        new: &TlsCredentials,
+        now: WallTime,
+    ) -> Result<CertificateStatus, InstallError> {
         let status = self.check(new, now)?;
         let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
         let kept = StoredCredentials {
@@ -116,7 +133,10 @@ impl CredentialFiles {
             certificate: text(new.cert()),
             key: text(new.key()),
         };
-        let failed = |source| InstallError::Data { path: self.data.clone(), source };
+        let failed = |source| InstallError::Data {
+            path: self.data.clone(),
+            source,
+        };
         let line = serde_json::to_string(&kept).map_err(|error| failed(error.into()))?;
         checksum_file::write(&self.data, KEPT, &line).map_err(failed)?;
         Ok(status)
@@ -133,7 +153,9 @@ pub fn load(loaded: &HostConfig) -> Result<TlsCredentials, CredentialsError> {
 /// Whether the credentials in the data directory supersede the configured ones.
 fn is_newer(kept: &TlsCredentials, configured: &TlsCredentials, now: WallTime) -> bool {
     let status = |credentials| CertificateStatus::of(credentials).ok();
-    let (Some(new), Some(old)) = (status(kept), status(configured)) else { return false };
+    let (Some(new), Some(old)) = (status(kept), status(configured)) else {
+        return false;
+    };
     // A valid certificate ranks above an invalid one.
     let rank = |status: &CertificateStatus| (status.unusable(now).is_none(), status.begins);
     new.names == old.names && trust_each_other(kept, configured) && rank(&new) >= rank(&old)
@@ -164,7 +186,11 @@ impl LiveCredentials {
     pub fn new(loaded: &HostConfig, first: TlsCredentials) -> Self {
         // The file of a restore stays on the host. A cluster that is founded there later uses the same node ids.
         let is_restored = loaded.node.first_generation > Generation(1);
-        let restored = if is_restored { loaded.exclusions.clone() } else { Exclusions::default() };
+        let restored = if is_restored {
+            loaded.exclusions.clone()
+        } else {
+            Exclusions::default()
+        };
         let live = Self {
             membership: MembershipCheck::new(restored),
             files: CredentialFiles::of(&loaded.node),
@@ -194,7 +220,10 @@ impl LiveCredentials {
 
     /// Whether this process knows that its own certificate is withdrawn, or that its node is removed.
     pub fn is_excluded(&self) -> bool {
-        let own = self.view().map(|own| Credential { serial: own.serial, node: Some(self.node) });
+        let own = self.view().map(|own| Credential {
+            serial: own.serial,
+            node: Some(self.node),
+        });
         own.is_some_and(|own| self.membership.check(&own).is_err())
     }
 
@@ -226,7 +255,9 @@ impl LiveCredentials {
     pub fn check(&self, new: &TlsCredentials) -> Result<CertificateStatus, InstallError> {
         let now = TokioRuntime::wall_now();
         let status = CertificateStatus::of(new)?;
-        status.problem(&self.cluster, self.node, now).map_or(Ok(()), Err)?;
+        status
+            .problem(&self.cluster, self.node, now)
+            .map_or(Ok(()), Err)?;
         self.files.check(new, now)
     }
 
@@ -261,7 +292,11 @@ impl LiveCredentials {
     }
 
     /// Switches to the newest credentials if they differ from those in use.
-    fn activate(&self, found: Result<TlsCredentials, InstallError>, error_body: &mut Option<String>) {
+    fn activate(
+        &self,
+        found: Result<TlsCredentials, InstallError>,
+        error_body: &mut Option<String>,
+    ) {
         match found {
             Ok(found) => {
                 *error_body = None;
@@ -294,9 +329,12 @@ impl LiveCredentials {
     /// Logs a problem with the certificate in use when it appears, and then daily.
     fn log_problem(&self, known: &mut Option<(CertificateProblem, tokio::time::Instant)>) {
         const DAY: Duration = Duration::from_secs(24 * 3_600);
-        let Some(problem) = self.problem() else { return *known = None };
-        let is_new =
-            known.as_ref().is_none_or(|(since, at)| !same_kind(since, &problem) || at.elapsed() > DAY);
+        let Some(problem) = self.problem() else {
+            return *known = None;
+        };
+        let is_new = known
+            .as_ref()
+            .is_none_or(|(since, at)| !same_kind(since, &problem) || at.elapsed() > DAY);
         if is_new {
             tracing::error!(%problem, "other nodes refuse this node's certificate");
             *known = Some((problem, tokio::time::Instant::now()));
@@ -308,7 +346,8 @@ impl LiveCredentials {
         if let Some(status) = &status {
             let seconds = |at: WallTime| (at.0 / 1_000) as f64;
             metrics::gauge!("twinsite_node_certificate_expires_seconds").set(seconds(status.ends));
-            metrics::gauge!("twinsite_authority_expires_seconds").set(seconds(status.authority_ends));
+            metrics::gauge!("twinsite_authority_expires_seconds")
+                .set(seconds(status.authority_ends));
         }
         self.status.store(status);
     }
@@ -323,7 +362,9 @@ fn same_kind(one: &CertificateProblem, other: &CertificateProblem) -> bool {
 /// have been renewed since the files were installed.
 pub fn of_command(tls: &TlsConfig) -> Result<TlsCredentials, CredentialsError> {
     let folders = tls.cert.ancestors().skip(1).take(2);
-    let node = folders.map(|folder| folder.join("node.toml")).find(|file| file.exists());
+    let node = folders
+        .map(|folder| folder.join("node.toml"))
+        .find(|file| file.exists());
     let node = node.and_then(|file| crate::config::read_node(&file).ok());
     match node.filter(|node| node.tls.cert == tls.cert) {
         Some(node) => CredentialFiles::of(&node).newest(TokioRuntime::wall_now()),
@@ -349,8 +390,18 @@ mod tests {
         fn new(authority: &CertificateAuthority) -> Self {
             let folder = tempfile::tempdir().unwrap();
             let at = |file: &str| folder.path().join(file);
-            let configured = TlsConfig { ca: at("ca.pem"), cert: at("node.pem"), key: at("node.key") };
-            let this = Self { files: CredentialFiles { configured, data: folder.path().to_owned() }, folder };
+            let configured = TlsConfig {
+                ca: at("ca.pem"),
+                cert: at("node.pem"),
+                key: at("node.key"),
+            };
+            let this = Self {
+                files: CredentialFiles {
+                    configured,
+                    data: folder.path().to_owned(),
+                },
+                folder,
+            };
             this.write_files(authority, &authority.node(NODE, &[]).unwrap());
             this
         }
@@ -388,7 +439,10 @@ mod tests {
         host.files.install(&new, now).unwrap();
         assert!(host.files.newest(now).unwrap() == new);
         let after_all = now.plus(Duration::from_secs(4_000 * 24 * 3_600));
-        assert!(host.files.newest(after_all).unwrap() == new, "of two that have ended, the last one");
+        assert!(
+            host.files.newest(after_all).unwrap() == new,
+            "of two that have ended, the last one"
+        );
     }
 
     #[test]
@@ -399,16 +453,28 @@ mod tests {
         let first = host.files.newest(now).unwrap();
 
         let other = credentials(&CertificateAuthority::new(&meet()).unwrap(), NODE);
-        assert!(matches!(host.files.install(&other, now), Err(InstallError::OtherAuthority)));
+        assert!(matches!(
+            host.files.install(&other, now),
+            Err(InstallError::OtherAuthority)
+        ));
         let (one, two) = (credentials(&authority, NODE), credentials(&authority, NODE));
-        let mixed = TlsCredentials::from_pem(one.ca().into(), one.cert().into(), two.key().into()).unwrap();
-        assert!(matches!(host.files.install(&mixed, now), Err(InstallError::Tls(_))));
+        let mixed =
+            TlsCredentials::from_pem(one.ca().into(), one.cert().into(), two.key().into()).unwrap();
+        assert!(matches!(
+            host.files.install(&mixed, now),
+            Err(InstallError::Tls(_))
+        ));
         let later = now.plus(Duration::from_secs(900 * 24 * 3_600));
-        assert!(matches!(host.files.install(&one, later), Err(InstallError::Refused(_))));
+        assert!(matches!(
+            host.files.install(&one, later),
+            Err(InstallError::Refused(_))
+        ));
         assert!(host.files.newest(now).unwrap() == first);
 
         // Credentials that another node left in the data directory are ignored.
-        host.files.install(&credentials(&authority, NodeId(4)), now).unwrap();
+        host.files
+            .install(&credentials(&authority, NodeId(4)), now)
+            .unwrap();
         assert!(host.files.newest(now).unwrap() == first);
         fs::write(host.folder.path().join(KEPT), "damaged").unwrap();
         assert!(host.files.newest(now).unwrap() == first);

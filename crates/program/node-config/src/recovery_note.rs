@@ -17,9 +17,12 @@ pub fn write(note: &RecoveryNote, data: &Path) -> io::Result<()> {
 
 /// Reads the note, if there is one.
 pub fn read(data: &Path) -> Result<Option<RecoveryNote>, ChecksumFileError> {
-    let Some(json) = checksum_file::read(data, FILE)? else { return Ok(None) };
+    let Some(json) = checksum_file::read(data, FILE)? else {
+        return Ok(None);
+    };
     let note = serde_json::from_str(&json);
-    note.map(Some).map_err(|error| ChecksumFileError::Damaged(format!("{FILE}: {error}")))
+    note.map(Some)
+        .map_err(|error| ChecksumFileError::Damaged(format!("{FILE}: {error}")))
 }
 
 #[cfg(test)]
@@ -29,8 +32,15 @@ mod tests {
     use twinsite_model::{Generation, NodeId};
 
     fn note(generation: u64) -> RecoveryNote {
-        let lost = vec![LostNode { id: NodeId(2), name: "two".to_owned() }];
-        RecoveryNote { generation: Generation(generation), lost, attested: true }
+        let lost = vec![LostNode {
+            id: NodeId(2),
+            name: "two".to_owned(),
+        }];
+        RecoveryNote {
+            generation: Generation(generation),
+            lost,
+            attested: true,
+        }
     }
 
     #[test]
@@ -40,8 +50,13 @@ mod tests {
         write(&note(2), folder.path()).unwrap();
         assert_eq!(read(folder.path()).unwrap(), Some(note(2)));
         let path = folder.path().join(FILE);
-        let other = std::fs::read_to_string(&path).unwrap().replace("true", "null");
+        let other = std::fs::read_to_string(&path)
+            .unwrap()
+            .replace("true", "null");
         std::fs::write(&path, other).unwrap();
-        assert!(matches!(read(folder.path()), Err(ChecksumFileError::Damaged(_))));
+        assert!(matches!(
+            read(folder.path()),
+            Err(ChecksumFileError::Damaged(_))
+        ));
     }
 }

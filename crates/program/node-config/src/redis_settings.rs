@@ -47,9 +47,10 @@ impl EndpointSettings {
     /// The settings of a specification; none if it names no Redis.
     pub fn of(spec: &ClusterSpec) -> Option<Self> {
         let source = match (spec.redis.sentinel.clone(), spec.redis.url.clone()) {
-            (Some(sentinel), _) => {
-                PrimarySource::Sentinels { name: sentinel.name, addresses: sentinel.addresses }
-            }
+            (Some(sentinel), _) => PrimarySource::Sentinels {
+                name: sentinel.name,
+                addresses: sentinel.addresses,
+            },
             (None, Some(url)) => PrimarySource::Url(url),
             (None, None) if spec.redis.servers.is_empty() => return None,
             (None, None) => PrimarySource::Cluster,

@@ -31,7 +31,9 @@ pub fn pass_on(pid: u32) {
 /// Sends watchdog pings. Run it as a task: if the runtime blocks and cannot serve requests, the pings stop
 /// too. Returns immediately if the watchdog is disabled.
 pub async fn send_watchdog_pings() {
-    let Some(timeout) = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()) else { return };
+    let Some(timeout) = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()) else {
+        return;
+    };
     let every = (timeout / PINGS_PER_TIMEOUT).max(Duration::from_millis(1));
     loop {
         notify(&[NotifyState::Watchdog]);
@@ -71,7 +73,10 @@ mod tests {
             credential_name(Path::new("credentials/node.key")).as_deref(),
             Some("credentials_node.key")
         );
-        assert_eq!(credential_name(Path::new("node.key")).as_deref(), Some("node.key"));
+        assert_eq!(
+            credential_name(Path::new("node.key")).as_deref(),
+            Some("node.key")
+        );
         assert_eq!(credential_name(Path::new("/etc/twinsite/node.key")), None);
         assert_eq!(credential_name(Path::new("../node.key")), None);
     }

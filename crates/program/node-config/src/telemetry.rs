@@ -34,7 +34,13 @@ pub fn start(format: LogFormat) {
     let lines = tracing_subscriber::fmt::layer().with_writer(move || queue);
     match format {
         LogFormat::Text => {
-            registry.with(lines.with_ansi(io::stderr().is_terminal()).with_target(false)).init();
+            registry
+                .with(
+                    lines
+                        .with_ansi(io::stderr().is_terminal())
+                        .with_target(false),
+                )
+                .init();
         }
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).init(),
     }
@@ -42,12 +48,14 @@ pub fn start(format: LogFormat) {
 
 /// Parses the value of `RUST_LOG`. Without a valid one, openraft is limited to errors, because it warns about every vote.
 fn filter(directives: Option<&str>) -> Targets {
-    directives.and_then(|directives| directives.parse().ok()).unwrap_or_else(|| {
-        Targets::new()
-            .with_default(Level::WARN)
-            .with_target("twinsite", Level::INFO)
-            .with_target("openraft", Level::ERROR)
-    })
+    directives
+        .and_then(|directives| directives.parse().ok())
+        .unwrap_or_else(|| {
+            Targets::new()
+                .with_default(Level::WARN)
+                .with_target("twinsite", Level::INFO)
+                .with_target("openraft", Level::ERROR)
+        })
 }
 
 /// Waits up to one second until all logged lines are written. Call it before the process exits.
@@ -78,7 +86,10 @@ impl LineQueue {
         // If the thread fails to start, the channel closes and log lines are lost. That is no reason to end the
         // process.
         drop(writer.spawn(move || write_lines(&waiting, output)));
-        Self { entries, dropped: AtomicU64::new(0) }
+        Self {
+            entries,
+            dropped: AtomicU64::new(0),
+        }
     }
 
     fn push(&self, line: &[u8]) {
@@ -107,14 +118,20 @@ fn write_lines(waiting: &Receiver<Entry>, mut output: impl Write) {
         match entry {
             Entry::Line(line) => {
                 // A path or a reason must not change the direction of writing in the reader's terminal.
-                let line = twinsite_diagnostics::printable_document(&String::from_utf8_lossy(&line));
+                let line =
+                    twinsite_diagnostics::printable_document(&String::from_utf8_lossy(&line));
                 drop(output.write_all(line.as_bytes())); // a failed log write cannot be logged
             }
             Entry::Flush(written) => drop(written.send(())),
         }
-        let dropped = QUEUE.get().map_or(0, |queue| queue.dropped.swap(0, Ordering::Relaxed));
+        let dropped = QUEUE
+            .get()
+            .map_or(0, |queue| queue.dropped.swap(0, Ordering::Relaxed));
         if dropped > 0 {
-            tracing::warn!(dropped, "log lines were dropped: standard error was not read in time");
+            tracing::warn!(
+                dropped,
+                "log lines were dropped: standard error was not read in time"
+            );
         }
     }
 }
@@ -157,7 +174,9 @@ mod tests {
     #[test]
     fn a_line_cannot_change_the_direction_of_writing() {
         let (entries, waiting) = sync_channel(1);
-        entries.send(Entry::Line("/srv/é\u{202e}\n".into())).unwrap();
+        entries
+            .send(Entry::Line("/srv/é\u{202e}\n".into()))
+            .unwrap();
         drop(entries);
         let mut written = Vec::new();
         write_lines(&waiting, &mut written);
@@ -167,10 +186,17 @@ mod tests {
     #[test]
     fn a_valid_rust_log_replaces_the_default_filter() {
         let logs = |directives, target, level| filter(directives).would_enable(target, &level);
-        assert!(logs(Some("warn,twinsite_proxy=debug"), "twinsite_proxy::pool", Level::DEBUG));
+        assert!(logs(
+            Some("warn,twinsite_proxy=debug"),
+            "twinsite_proxy::pool",
+            Level::DEBUG
+        ));
         assert!(!logs(Some("error"), "twinsite_node", Level::WARN));
         for default in [None, Some("twinsite=loud")] {
-            assert!(logs(default, "twinsite_node", Level::INFO) && !logs(default, "openraft", Level::WARN));
+            assert!(
+                logs(default, "twinsite_node", Level::INFO)
+                    && !logs(default, "openraft", Level::WARN)
+            );
         }
     }
 }

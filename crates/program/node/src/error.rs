@@ -121,7 +121,11 @@ impl NodeError {
 impl From<ProxyError> for NodeError {
     fn from(error: ProxyError) -> Self {
         match error {
-            ProxyError::Bind { address, source } => Self::Bind { key: "node.http or https", address, source },
+            ProxyError::Bind { address, source } => Self::Bind {
+                key: "node.http or https",
+                address,
+                source,
+            },
             other @ (ProxyError::Thread(_) | ProxyError::AccessLog { .. }) => Self::Proxy(other),
         }
     }
@@ -139,7 +143,9 @@ fn socket_problem(source: &io::Error) -> String {
 
 fn bind_problem(source: &io::Error) -> String {
     match source.kind() {
-        io::ErrorKind::AddrInUse => "in use by another program; stop it, or choose another port".to_owned(),
+        io::ErrorKind::AddrInUse => {
+            "in use by another program; stop it, or choose another port".to_owned()
+        }
         io::ErrorKind::AddrNotAvailable => "this machine does not have that address".to_owned(),
         io::ErrorKind::PermissionDenied => {
             "not allowed; ports below 1024 need the capability CAP_NET_BIND_SERVICE".to_owned()

@@ -8,8 +8,16 @@ use tokio_util::sync::CancellationToken;
 /// token is awaited. SIGHUP ends no process from now on, because operators send it for a reload.
 pub fn cancel_on_signal() -> Result<CancellationToken, NodeError> {
     use tokio::signal::unix::{SignalKind, signal};
-    let catch = |kind| signal(kind).map_err(|source| NodeError::System { what: "catch signals", source });
-    let (mut terminate, mut interrupt) = (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
+    let catch = |kind| {
+        signal(kind).map_err(|source| NodeError::System {
+            what: "catch signals",
+            source,
+        })
+    };
+    let (mut terminate, mut interrupt) = (
+        catch(SignalKind::terminate())?,
+        catch(SignalKind::interrupt())?,
+    );
     drop(catch(SignalKind::hangup())?); // the handler stays installed
     let token = CancellationToken::new();
     let ended = token.clone();

@@ -37,14 +37,20 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let credentials = live_credentials::load(&loaded)?;
     telemetry::start(log);
     let data = loaded.node.data.clone();
-    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
+    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data {
+        path: data.clone(),
+        source,
+    })?;
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
     // This thread does all the work, and must detect a silent or exited node in time.
     raise_thread_priority();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|source| NodeError::System { what: "start the runtime", source })?;
+        .map_err(|source| NodeError::System {
+            what: "start the runtime",
+            source,
+        })?;
     runtime.block_on(async {
         let stop = cancel_on_signal()?;
         let peers = connect_without_state(&loaded, credentials, &stop)?;
@@ -53,7 +59,10 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         tokio::spawn(follow_members(data.clone(), peers.clone()).boxed());
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::spawn(broadcast_queued(peers, queued).boxed());
-        let releases = Arc::new(ReleaseBroadcaster { me: loaded.me.id, queue });
+        let releases = Arc::new(ReleaseBroadcaster {
+            me: loaded.me.id,
+            queue,
+        });
         twinsite_guardian::run(&GuardianConfig { data }, releases, stop).await?;
         Ok(())
     })
@@ -88,7 +97,8 @@ async fn broadcast_queued(peers: PeerClient, mut queued: mpsc::UnboundedReceiver
     let mut releases = Vec::new();
     while queued.recv_many(&mut releases, FLOATING_IPS_MAX).await > 0 {
         tokio::spawn(
-            broadcast_releases::<TokioRuntime, _>(peers.clone(), std::mem::take(&mut releases)).boxed(),
+            broadcast_releases::<TokioRuntime, _>(peers.clone(), std::mem::take(&mut releases))
+                .boxed(),
         );
         tokio::time::sleep(GATHER).await;
     }
@@ -101,7 +111,10 @@ async fn follow_members(data: PathBuf, peers: PeerClient) {
         let data = data.clone();
         // A slow disk must not block this thread.
         let read = tokio::task::spawn_blocking(move || {
-            let modified = KnownSpec::path(&data).metadata().and_then(|file| file.modified()).ok();
+            let modified = KnownSpec::path(&data)
+                .metadata()
+                .and_then(|file| file.modified())
+                .ok();
             (modified != read_at).then(|| Some((modified, KnownSpec::read(&data)?)))?
         });
         if let Ok(Some((modified, known))) = read.await {
@@ -115,7 +128,8 @@ async fn follow_members(data: PathBuf, peers: PeerClient) {
 async fn keep_warm(peers: PeerClient, stop: CancellationToken) {
     loop {
         let nodes = peers.all_nodes().into_iter();
-        let pinged: FuturesUnordered<_> = nodes.map(|node| peers.ping(node, ANSWER_TIMEOUT)).collect();
+        let pinged: FuturesUnordered<_> =
+            nodes.map(|node| peers.ping(node, ANSWER_TIMEOUT)).collect();
         drop(pinged.collect::<Vec<_>>().await);
         tokio::select! {
             () = stop.cancelled() => return,

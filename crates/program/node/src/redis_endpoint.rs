@@ -33,7 +33,10 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let Some(RedisEndpointConfig { listen, socket, .. }) = loaded.node.redis.clone() else {
         let problem = "there is no [redis] section; add one with `listen = \"127.0.0.1:6379\"`";
-        return Err(NodeError::Usage(format!("{}: {problem}", config_file.display())));
+        return Err(NodeError::Usage(format!(
+            "{}: {problem}",
+            config_file.display()
+        )));
     };
     telemetry::start(log);
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
@@ -43,33 +46,42 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         .enable_all()
         .max_io_events_per_tick(CLIENTS_PER_TURN)
         .build_local(LocalOptions::default());
-    runtime.map_err(system("start the runtime"))?.block_on(async {
-        let listener = TcpListener::bind(listen).await.map_err(|source| NodeError::Bind {
-            key: "redis.listen",
-            address: listen,
-            source,
-        })?;
-        let in_files = socket.as_deref().map(bind_unix_socket).transpose()?;
-        let stop = cancel_on_signal()?;
-        let endpoint = start(loaded, &stop)?;
-        if let Some(in_files) = in_files {
-            let endpoint = endpoint.clone();
-            tokio::task::spawn_local(
-                async move { endpoint.serve(RedisEndpointListener::Unix(in_files)).await },
-            );
-        }
-        service_manager::ready("serving");
-        tracing::info!(%listen, ?socket, "Redis endpoint listening");
-        stop.run_until_cancelled(endpoint.serve(RedisEndpointListener::Tcp(listener))).await;
-        Ok(())
-    })
+    runtime
+        .map_err(system("start the runtime"))?
+        .block_on(async {
+            let listener = TcpListener::bind(listen)
+                .await
+                .map_err(|source| NodeError::Bind {
+                    key: "redis.listen",
+                    address: listen,
+                    source,
+                })?;
+            let in_files = socket.as_deref().map(bind_unix_socket).transpose()?;
+            let stop = cancel_on_signal()?;
+            let endpoint = start(loaded, &stop)?;
+            if let Some(in_files) = in_files {
+                let endpoint = endpoint.clone();
+                tokio::task::spawn_local(async move {
+                    endpoint.serve(RedisEndpointListener::Unix(in_files)).await
+                });
+            }
+            service_manager::ready("serving");
+            tracing::info!(%listen, ?socket, "Redis endpoint listening");
+            stop.run_until_cancelled(endpoint.serve(RedisEndpointListener::Tcp(listener)))
+                .await;
+            Ok(())
+        })
 }
 
 /// Starts the endpoint and its routing tasks. The committed settings take priority over the host's `cluster.toml`.
 fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, NodeError> {
-    let (file, socket) = (loaded.node.cluster_file.clone(), redis_protocol::socket(&loaded.node.data));
+    let (file, socket) = (
+        loaded.node.cluster_file.clone(),
+        redis_protocol::socket(&loaded.node.data),
+    );
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
-    let settings = EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
+    let settings =
+        EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
     let missing = "the specification has no Redis; add a [redis] section with `twinsite apply`";
     let settings = settings.ok_or_else(|| NodeError::Usage(missing.to_owned()))?;
     let peers = connect_peers(&loaded, stop);
@@ -78,8 +90,8 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     }
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
     (options.timeout, options.serve_stale) = (settings.patience, settings.serve_stale);
-    let router =
-        Router::new(loaded, settings, peers.ok()).map_err(|error| invalid(format!("redis.url: {error}")))?;
+    let router = Router::new(loaded, settings, peers.ok())
+        .map_err(|error| invalid(format!("redis.url: {error}")))?;
     let endpoint = RedisEndpoint::start(router.route(), options);
     let handle = endpoint.clone();
     tokio::task::spawn_local(async move {
@@ -95,7 +107,11 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
 
 /// Binds a Unix socket. Replaces only a stale socket left by an earlier endpoint.
 fn bind_unix_socket(path: &Path) -> Result<UnixListener, NodeError> {
-    let failed = |source| NodeError::Socket { key: "redis.socket", path: path.to_owned(), source };
+    let failed = |source| NodeError::Socket {
+        key: "redis.socket",
+        path: path.to_owned(),
+        source,
+    };
     let is_left = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_left && std::os::unix::net::UnixStream::connect(path).is_err() {
         std::fs::remove_file(path).map_err(failed)?;
@@ -108,7 +124,10 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener, NodeError> {
 
 /// Locks out a second endpoint for this node. A change of primary must stop every endpoint, but the node tracks only one.
 fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
-    let failed = |source| NodeError::Data { path: data.to_owned(), source };
+    let failed = |source| NodeError::Data {
+        path: data.to_owned(),
+        source,
+    };
     std::fs::create_dir_all(data).map_err(failed)?;
     let lock = File::create(data.join("redis-endpoint.lock")).map_err(failed)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
@@ -123,5 +142,9 @@ fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
 
 /// Creates a peer client with the certificate of this host's node. Without it, only that node can grant permits.
 fn connect_peers(loaded: &HostConfig, stop: &CancellationToken) -> Result<PeerClient, NodeError> {
-    Ok(connect_without_state(loaded, live_credentials::load(loaded)?, stop)?)
+    Ok(connect_without_state(
+        loaded,
+        live_credentials::load(loaded)?,
+        stop,
+    )?)
 }

@@ -27,7 +27,11 @@ pub enum RedisRouteMessage {
     /// Stop using any server, and never again use a primary with a token up to this one.
     Stop { upto: Option<WireToken> },
     /// Use this server until `until_ns` on the boot clock, which also counts during suspend.
-    Use { server: SocketAddr, token: WireToken, until_ns: u64 },
+    Use {
+        server: SocketAddr,
+        token: WireToken,
+        until_ns: u64,
+    },
 }
 
 /// A message from the endpoint to the node. Both sides ignore unknown fields, so that versions can differ.
@@ -59,8 +63,14 @@ impl From<WireToken> for Token {
 impl From<&RedisRouteUpdate> for RedisRouteMessage {
     fn from(route_update: &RedisRouteUpdate) -> Self {
         match route_update {
-            RedisRouteUpdate::Stop { upto } => Self::Stop { upto: upto.map(WireToken::from) },
-            RedisRouteUpdate::Use { server, token, until } => Self::Use {
+            RedisRouteUpdate::Stop { upto } => Self::Stop {
+                upto: upto.map(WireToken::from),
+            },
+            RedisRouteUpdate::Use {
+                server,
+                token,
+                until,
+            } => Self::Use {
                 server: *server,
                 token: (*token).into(),
                 until_ns: u64::try_from(until.0.as_nanos()).unwrap_or(u64::MAX),
@@ -72,10 +82,18 @@ impl From<&RedisRouteUpdate> for RedisRouteMessage {
 impl From<RedisRouteMessage> for RedisRouteUpdate {
     fn from(guide: RedisRouteMessage) -> Self {
         match guide {
-            RedisRouteMessage::Stop { upto } => Self::Stop { upto: upto.map(Token::from) },
-            RedisRouteMessage::Use { server, token, until_ns } => {
-                Self::Use { server, token: token.into(), until: BootTime(Duration::from_nanos(until_ns)) }
-            }
+            RedisRouteMessage::Stop { upto } => Self::Stop {
+                upto: upto.map(Token::from),
+            },
+            RedisRouteMessage::Use {
+                server,
+                token,
+                until_ns,
+            } => Self::Use {
+                server,
+                token: token.into(),
+                until: BootTime(Duration::from_nanos(until_ns)),
+            },
         }
     }
 }

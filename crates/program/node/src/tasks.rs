@@ -48,7 +48,9 @@ pub use address::relay::relayed_addresses;
 pub use api::convert::{explanation, plan};
 pub use api::health::reported_health;
 pub use drills::coordinator::DrillCoordinator;
-pub use monitor::notifications::{SharedAlarmTracker, notification_text, problem_messages, test_message};
+pub use monitor::notifications::{
+    SharedAlarmTracker, notification_text, problem_messages, test_message,
+};
 pub use monitor::peer_diagnosis::{another_disk, refused};
 pub use monitor::tls_probe::{LARGE_PACKETS_LOST, TlsProbe};
 pub use reload::{Reloaded, reload, task_table};

@@ -114,13 +114,24 @@ impl Archive {
 
     /// Stores a report and the scenario's text, if given. Returns the new folder. Removes the oldest entries
     /// beyond the limit.
-    pub fn keep(&self, report: &DrillReport, scenario: Option<&str>) -> Result<PathBuf, ArchiveError> {
+    pub fn keep(
+        &self,
+        report: &DrillReport,
+        scenario: Option<&str>,
+    ) -> Result<PathBuf, ArchiveError> {
         self.make_root()?;
         self.remove_unfinished();
-        let failed = |path: &Path, source| ArchiveError::Io { path: path.to_owned(), source };
-        let json = report.to_json().map_err(|error| failed(&self.root.join(JSON), error.into()))?;
+        let failed = |path: &Path, source| ArchiveError::Io {
+            path: path.to_owned(),
+            source,
+        };
+        let json = report
+            .to_json()
+            .map_err(|error| failed(&self.root.join(JSON), error.into()))?;
         if json.len() as u64 > REPORT_BYTES_MAX {
-            let source = io::Error::other(format!("the report is longer than {REPORT_BYTES_MAX} bytes"));
+            let source = io::Error::other(format!(
+                "the report is longer than {REPORT_BYTES_MAX} bytes"
+            ));
             return Err(failed(&self.root.join(JSON), source));
         }
         let own = ProcessIdentity::own().map_err(|error| failed(&self.root, error))?;
@@ -146,7 +157,11 @@ impl Archive {
     fn name(&self, new: &Path, report: &DrillReport) -> io::Result<PathBuf> {
         let id = id(report);
         for number in 1..=SAME_SECOND_MAX {
-            let folder = self.root.join(if number == 1 { id.clone() } else { format!("{id}-{number}") });
+            let folder = self.root.join(if number == 1 {
+                id.clone()
+            } else {
+                format!("{id}-{number}")
+            });
             match fs::rename(new, &folder) {
                 Err(error)
                     if matches!(
@@ -172,21 +187,29 @@ impl Archive {
     /// Returns the report with this ID, or the newest one.
     pub fn find(&self, id: Option<&str>) -> Result<(String, DrillReport), ArchiveError> {
         let ids = self.ids()?;
-        let id = match id {
-            // Open only listed entries, so that user input never becomes a path.
-            Some(wanted) => ids
-                .into_iter()
-                .find(|id| id == wanted)
-                .ok_or_else(|| ArchiveError::Unknown { id: wanted.to_owned(), root: self.root.clone() })?,
-            None => ids.into_iter().next_back().ok_or(ArchiveError::Empty { root: self.root.clone() })?,
-        };
+        let id =
+            match id {
+                // Open only listed entries, so that user input never becomes a path.
+                Some(wanted) => ids.into_iter().find(|id| id == wanted).ok_or_else(|| {
+                    ArchiveError::Unknown {
+                        id: wanted.to_owned(),
+                        root: self.root.clone(),
+                    }
+                })?,
+                None => ids.into_iter().next_back().ok_or(ArchiveError::Empty {
+                    root: self.root.clone(),
+                })?,
+            };
         let report = read(&self.root.join(&id).join(JSON))?;
         Ok((id, report))
     }
 
     /// Returns the names of all entries, oldest first.
     fn ids(&self) -> Result<Vec<String>, ArchiveError> {
-        let failed = |source| ArchiveError::Io { path: self.root.clone(), source };
+        let failed = |source| ArchiveError::Io {
+            path: self.root.clone(),
+            source,
+        };
         let entries = match fs::read_dir(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(failed)?,
@@ -195,7 +218,13 @@ impl Archive {
         for entry in entries {
             let entry = entry.map_err(failed)?;
             let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            ids.extend(entry.file_name().into_string().ok().filter(|id| is_folder && is_id(id)));
+            ids.extend(
+                entry
+                    .file_name()
+                    .into_string()
+                    .ok()
+                    .filter(|id| is_folder && is_id(id)),
+            );
         }
         ids.sort_unstable();
         Ok(ids)
@@ -218,11 +247,14 @@ impl Archive {
 
     /// Removes unfinished entries of killed processes. Ignores errors, so that the new report is still stored.
     fn remove_unfinished(&self) {
-        let Ok(entries) = fs::read_dir(&self.root) else { return };
+        let Ok(entries) = fs::read_dir(&self.root) else {
+            return;
+        };
         for entry in entries.flatten() {
             let name = entry.file_name();
-            let Some(identity) =
-                name.to_str().and_then(|name| parse_process_identity(name.strip_prefix(NEW)?))
+            let Some(identity) = name
+                .to_str()
+                .and_then(|name| parse_process_identity(name.strip_prefix(NEW)?))
             else {
                 continue;
             };
@@ -234,7 +266,10 @@ impl Archive {
 
     fn make_root(&self) -> Result<(), ArchiveError> {
         let made = DirBuilder::new().recursive(true).create(&self.root);
-        made.map_err(|source| ArchiveError::Io { path: self.root.clone(), source })
+        made.map_err(|source| ArchiveError::Io {
+            path: self.root.clone(),
+            source,
+        })
     }
 }
 
@@ -244,10 +279,15 @@ pub fn read(path: &Path) -> Result<DrillReport, ArchiveError> {
     struct Head {
         version: u32,
     }
-    let unreadable = |problem: String| ArchiveError::Unreadable { path: path.to_owned(), problem };
+    let unreadable = |problem: String| ArchiveError::Unreadable {
+        path: path.to_owned(),
+        problem,
+    };
     let mut json = Vec::new();
     let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;
-    file.take(REPORT_BYTES_MAX + 1).read_to_end(&mut json).map_err(|error| unreadable(error.to_string()))?;
+    file.take(REPORT_BYTES_MAX + 1)
+        .read_to_end(&mut json)
+        .map_err(|error| unreadable(error.to_string()))?;
     if json.len() as u64 > REPORT_BYTES_MAX {
         return Err(unreadable(format!(
             "longer than {REPORT_BYTES_MAX} bytes, which is the limit for a report"
@@ -284,16 +324,28 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
 
 /// Returns the entry's name, for example `20261128T104421Z-site-loss`.
 fn id(report: &DrillReport) -> String {
-    let moment: String = utc(report.began_ms).chars().filter(|c| !matches!(c, '-' | ':')).collect();
-    let plain = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
+    let moment: String = utc(report.began_ms)
+        .chars()
+        .filter(|c| !matches!(c, '-' | ':'))
+        .collect();
+    let plain = |c: char| {
+        if c.is_ascii_lowercase() || c.is_ascii_digit() {
+            c
+        } else {
+            '-'
+        }
+    };
     let name: String = report.scenario.chars().map(plain).take(NAME_MAX).collect();
     format!("{moment}-{name}")
 }
 
 /// Whether `name` has the form of an entry's name.
 fn is_id(name: &str) -> bool {
-    let Some((moment, scenario)) = name.split_once('-') else { return false };
-    let digits = |part: &str, count| part.len() == count && part.bytes().all(|byte| byte.is_ascii_digit());
+    let Some((moment, scenario)) = name.split_once('-') else {
+        return false;
+    };
+    let digits =
+        |part: &str, count| part.len() == count && part.bytes().all(|byte| byte.is_ascii_digit());
     let is_moment = moment
         .strip_suffix('Z')
         .and_then(|moment| moment.split_once('T'))
@@ -305,7 +357,10 @@ fn is_id(name: &str) -> bool {
 /// Parses the `PID-STARTED` part of a file name.
 fn parse_process_identity(text: &str) -> Option<ProcessIdentity> {
     let (pid, started) = text.split_once('-')?;
-    Some(ProcessIdentity { pid: pid.parse().ok()?, started: started.parse().ok()? })
+    Some(ProcessIdentity {
+        pid: pid.parse().ok()?,
+        started: started.parse().ok()?,
+    })
 }
 
 /// Formats a time in UTC, to the second: `2026-11-28T10:44:21Z`.

@@ -58,7 +58,10 @@ pub struct Audit {
 impl Audit {
     /// Returns an audit without findings.
     pub fn clean() -> Self {
-        Self { epochs_monotonic: true, ..Self::default() }
+        Self {
+            epochs_monotonic: true,
+            ..Self::default()
+        }
     }
 
     /// Merges in the results of another run.
@@ -78,13 +81,19 @@ impl Audit {
     /// Adds the probe results of a lab's hosts. `zero` is the start of the first step.
     pub fn take_hosts(&mut self, answering: &HostProbeAnalysis, zero: Instant) {
         // An unproven result counts as a failure.
-        self.two_hosts_ms = Some(ceil_ms(answering.two_hosts.total).max(u64::from(answering.unproven)));
+        self.two_hosts_ms =
+            Some(ceil_ms(answering.two_hosts.total).max(u64::from(answering.unproven)));
         self.dark_frames = Some(answering.dark_frames);
         if answering.unproven {
             let line = "probes to the hosts got no response, or the recording overflowed";
             self.evidence.push(line.to_owned());
         }
-        self.evidence.extend(answering.evidence.iter().map(|evidence| dated(evidence, zero)));
+        self.evidence.extend(
+            answering
+                .evidence
+                .iter()
+                .map(|evidence| dated(evidence, zero)),
+        );
     }
 
     /// Adds the worst violation of the liveness rule, if there was one.
@@ -108,29 +117,51 @@ impl Audit {
     pub fn take_unreported(&mut self, unreported: Option<&UnreportedFailure>, zero: Instant) {
         self.unreported_ms =
             Some(unreported.map_or(0, |found| ceil_ms(found.after.saturating_sub(REPORT_LIMIT))));
-        self.evidence
-            .extend(unreported.map(|found| dated(&Evidence { at: found.at, line: found.describe() }, zero)));
+        self.evidence.extend(unreported.map(|found| {
+            dated(
+                &Evidence {
+                    at: found.at,
+                    line: found.describe(),
+                },
+                zero,
+            )
+        }));
     }
 
     /// Returns one check per invariant.
     pub fn checks(&self) -> Vec<Check> {
-        let must = |name: &'static str, holds: bool, line: String| Check { name: name.into(), holds, line };
+        let must = |name: &'static str, holds: bool, line: String| Check {
+            name: name.into(),
+            holds,
+            line,
+        };
         let none = |name, count: u64, line: String| must(name, count == 0, line);
         let mut checks = vec![
             none(
                 "dual-answer",
                 self.dual_answer_ms,
-                format!("two owners responded concurrently for {} ms", self.dual_answer_ms),
+                format!(
+                    "two owners responded concurrently for {} ms",
+                    self.dual_answer_ms
+                ),
             ),
             none(
                 "stale-writes",
                 self.stale_epoch_writes,
-                format!("the store accepted {} writes under an old token", self.stale_epoch_writes),
+                format!(
+                    "the store accepted {} writes under an old token",
+                    self.stale_epoch_writes
+                ),
             ),
             must(
                 "tokens-grow",
                 self.epochs_monotonic,
-                if self.epochs_monotonic { "tokens only grew" } else { "a token did not grow" }.to_owned(),
+                if self.epochs_monotonic {
+                    "tokens only grew"
+                } else {
+                    "a token did not grow"
+                }
+                .to_owned(),
             ),
             none(
                 "rooms-unsplit",
@@ -140,16 +171,22 @@ impl Audit {
             none(
                 ANNOUNCED,
                 self.announced_mismatch_ms,
-                format!("a wrong address was announced for {} ms", self.announced_mismatch_ms),
+                format!(
+                    "a wrong address was announced for {} ms",
+                    self.announced_mismatch_ms
+                ),
             ),
         ];
-        checks.extend(
-            self.two_hosts_ms.map(|ms| {
-                none("two-hosts", ms, format!("two hosts answered probes concurrently for {ms} ms"))
-            }),
-        );
+        checks.extend(self.two_hosts_ms.map(|ms| {
+            none(
+                "two-hosts",
+                ms,
+                format!("two hosts answered probes concurrently for {ms} ms"),
+            )
+        }));
         checks.extend(self.dark_frames.map(|times| {
-            let line = format!("a blocked host sent frames with the floating address {times} times");
+            let line =
+                format!("a blocked host sent frames with the floating address {times} times");
             none("dark-frames", times, line)
         }));
         checks.extend(self.unserved_ms.map(|ms| {
@@ -169,7 +206,11 @@ impl Audit {
 
     /// Returns one line per failed check.
     pub fn broken(&self) -> Vec<String> {
-        self.checks().into_iter().filter(|check| !check.holds).map(|check| check.line).collect()
+        self.checks()
+            .into_iter()
+            .filter(|check| !check.holds)
+            .map(|check| check.line)
+            .collect()
     }
 }
 
@@ -192,7 +233,9 @@ pub fn audit(
     evidence.extend(dual.evidence.iter().map(|evidence| dated(evidence, zero)));
     let listened = doubly_owned(&recording.listeners);
     if !listened.is_zero() {
-        evidence.push(format!("two processes listened on the floating address for {listened:?}"));
+        evidence.push(format!(
+            "two processes listened on the floating address for {listened:?}"
+        ));
     }
     let (held, lines) = holders::doubly_answered(&recording.holders);
     evidence.extend(lines.iter().take(8).map(|evidence| dated(evidence, zero)));
@@ -200,19 +243,29 @@ pub fn audit(
         evidence.push("no answer identified its node, so the audit is inconclusive".to_owned());
     }
     if recording.overflow {
-        evidence
-            .push("the recording was too long and is incomplete, so the audit is inconclusive".to_owned());
+        evidence.push(
+            "the recording was too long and is incomplete, so the audit is inconclusive".to_owned(),
+        );
     }
     // An unproven result counts as a visible failure.
     let unproven = u64::from(dual.traced == 0 || recording.overflow);
 
-    let embedded: Vec<_> = journal.iter().filter_map(|item| pinned_under(&item.event)).collect();
+    let embedded: Vec<_> = journal
+        .iter()
+        .filter_map(|item| pinned_under(&item.event))
+        .collect();
     let stale_epoch_writes = stale(writes) + stale(&embedded);
-    let owners: Vec<_> = journal.iter().filter_map(|item| owned_under(&item.event)).collect();
+    let owners: Vec<_> = journal
+        .iter()
+        .filter_map(|item| owned_under(&item.event))
+        .collect();
     let epochs_monotonic = owners.windows(2).all(|pair| pair[0] < pair[1]);
     if !epochs_monotonic {
         let tokens: Vec<_> = owners.iter().map(Token::to_string).collect();
-        evidence.push(format!("tokens in order of appearance: {}", tokens.join(", ")));
+        evidence.push(format!(
+            "tokens in order of appearance: {}",
+            tokens.join(", ")
+        ));
     }
 
     let splits = rooms::splits(&recording.tunnels, slack);
@@ -236,11 +289,16 @@ pub fn audit(
 
 /// Whether the move that replaced a token was one that keeps connections.
 fn was_handed_over(journal: &[DrillEvent], token: Token) -> bool {
-    let replaced = journal.iter().position(|item| owned_under(&item.event).is_some_and(|next| next > token));
-    let began = journal[..replaced.unwrap_or(0)].iter().rev().find_map(|item| match item.event {
-        Event::OperationBegan { kind, reason, .. } => Some(keeps_connections(kind, reason)),
-        _ => None,
-    });
+    let replaced = journal
+        .iter()
+        .position(|item| owned_under(&item.event).is_some_and(|next| next > token));
+    let began = journal[..replaced.unwrap_or(0)]
+        .iter()
+        .rev()
+        .find_map(|item| match item.event {
+            Event::OperationBegan { kind, reason, .. } => Some(keeps_connections(kind, reason)),
+            _ => None,
+        });
     began == Some(true)
 }
 
@@ -253,7 +311,10 @@ fn dated(Evidence { at, line }: &Evidence, zero: Instant) -> String {
 fn of_split(split: &rooms::SplitRoom, zero: Instant) -> String {
     let met = |place: &rooms::RoomVisit| {
         let (from, to) = (since(zero, place.from), since(zero, place.to));
-        format!("participant {} on {} ({from:+} to {to:+} ms)", place.participant, place.instance)
+        format!(
+            "participant {} on {} ({from:+} to {to:+} ms)",
+            place.participant, place.instance
+        )
     };
     let [first, second] = split.places.each_ref().map(met);
     format!("room {}: {first}, {second}", split.room)
@@ -271,11 +332,19 @@ fn stale(tokens: &[Token]) -> u64 {
 }
 
 fn owned_under(event: &Event) -> Option<Token> {
-    if let Event::OwnerChanged { owner, .. } = event { Some(owner.token) } else { None }
+    if let Event::OwnerChanged { owner, .. } = event {
+        Some(owner.token)
+    } else {
+        None
+    }
 }
 
 fn pinned_under(event: &Event) -> Option<Token> {
-    if let Event::RoomPinned { token, .. } = event { Some(*token) } else { None }
+    if let Event::RoomPinned { token, .. } = event {
+        Some(*token)
+    } else {
+        None
+    }
 }
 
 /// Returns whole milliseconds, rounded up so that a non-zero duration never shows as 0.

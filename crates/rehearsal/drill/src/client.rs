@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, WatchMessage, convert, v1};
 use twinsite_model::{
-    ClusterSpec, DrillId, Event, FloatingIpName, Generation, MoveKind, NodeId, NodeName, Revision, SiteName,
-    UpstreamName, Verdict,
+    ClusterSpec, DrillId, Event, FloatingIpName, Generation, MoveKind, NodeId, NodeName, Revision,
+    SiteName, UpstreamName, Verdict,
 };
 
 /// Maximum number of events queued for the drill.
@@ -30,16 +30,28 @@ pub struct DrillApi {
 impl DrillApi {
     /// Wraps a client of a cluster on this machine.
     pub fn local(client: Client, spec: &ClusterSpec) -> Self {
-        let nodes = spec.nodes.iter().map(|node| (node.name.clone(), node.id)).collect();
+        let nodes = spec
+            .nodes
+            .iter()
+            .map(|node| (node.name.clone(), node.id))
+            .collect();
         let joining = spec.floating_ips.iter().filter(|ip| ip.joins.is_some());
-        Self { client, nodes, ip: None, entrances: joining.map(|ip| ip.name.clone()).collect() }
+        Self {
+            client,
+            nodes,
+            ip: None,
+            entrances: joining.map(|ip| ip.name.clone()).collect(),
+        }
     }
 
     /// Wraps a client of a cluster with this specification, for one of its floating IPs.
     pub fn of(client: Client, spec: &ClusterSpec, ip: FloatingIpName) -> Self {
         let mut api = Self::local(client, spec);
         api.entrances.retain(|entrance| *entrance != ip);
-        Self { ip: Some(ip), ..api }
+        Self {
+            ip: Some(ip),
+            ..api
+        }
     }
 
     /// Fetches the current state and the leader's view of health.
@@ -52,9 +64,15 @@ impl DrillApi {
     }
 
     fn status_of(&self, answer: v1::GetStateResponse) -> Result<ClusterStatus, ClusterApiError> {
-        let (state, health) = (answer.state.unwrap_or_default(), answer.health.unwrap_or_default());
+        let (state, health) = (
+            answer.state.unwrap_or_default(),
+            answer.health.unwrap_or_default(),
+        );
         let wanted = self.ip.as_ref().map(FloatingIpName::as_str);
-        let ip = state.floating_ips.iter().find(|ip| wanted.is_none_or(|wanted| ip.name == wanted));
+        let ip = state
+            .floating_ips
+            .iter()
+            .find(|ip| wanted.is_none_or(|wanted| ip.name == wanted));
         let owner = match ip.and_then(|ip| ip.owner.as_ref()) {
             Some(owner) => {
                 let token = owner.token.map(convert::token).unwrap_or_default();
@@ -66,7 +84,10 @@ impl DrillApi {
             let verdict = convert::verdict(upstream.verdict()).unwrap_or(Verdict::Unknown);
             Ok((name(UpstreamName::new(upstream.name.as_str()))?, verdict))
         });
-        let heard = health.members.iter().filter(|member| member.heard == Some(true));
+        let heard = health
+            .members
+            .iter()
+            .filter(|member| member.heard == Some(true));
         Ok(ClusterStatus {
             revision: Revision(answer.revision),
             generation: Generation(state.generation),
@@ -81,12 +102,22 @@ impl DrillApi {
                 .headline
                 .as_ref()
                 .is_some_and(|headline| headline.severity() == v1::Severity::Good),
-            alarms: health.alarms.iter().map(|alarm| alarm.name.clone()).collect(),
-            redis: state.redis.filter(|redis| redis.changing.is_none()).and_then(|redis| {
-                let primary = redis.primary?;
-                let node = NodeName::new(primary.node_name.as_str()).ok()?;
-                Some(RedisStatus { node, paired: primary.paired })
-            }),
+            alarms: health
+                .alarms
+                .iter()
+                .map(|alarm| alarm.name.clone())
+                .collect(),
+            redis: state
+                .redis
+                .filter(|redis| redis.changing.is_none())
+                .and_then(|redis| {
+                    let primary = redis.primary?;
+                    let node = NodeName::new(primary.node_name.as_str()).ok()?;
+                    Some(RedisStatus {
+                        node,
+                        paired: primary.paired,
+                    })
+                }),
         })
     }
 
@@ -98,18 +129,39 @@ impl DrillApi {
             .iter()
             .find(|upstream| upstream.verdict() != v1::Verdict::Healthy && !upstream.tcp)
         {
-            return Ok(Some(format!("{} is not healthy ({})", upstream.name, upstream.evidence.join("; "))));
+            return Ok(Some(format!(
+                "{} is not healthy ({})",
+                upstream.name,
+                upstream.evidence.join("; ")
+            )));
         }
-        let explained = self.client.explain(self.named().as_deref()).await.map_err(refused)?;
-        let mut unfit = explained.candidates.into_iter().map(|candidate| candidate.unfit);
-        let moving = explained.moving.map(|_| "the address is being placed".to_owned());
+        let explained = self
+            .client
+            .explain(self.named().as_deref())
+            .await
+            .map_err(refused)?;
+        let mut unfit = explained
+            .candidates
+            .into_iter()
+            .map(|candidate| candidate.unfit);
+        let moving = explained
+            .moving
+            .map(|_| "the address is being placed".to_owned());
         Ok(moving.or_else(|| unfit.find(|why| !why.is_empty())))
     }
 
     /// Returns the names of the cluster's nodes, for human-readable output.
     pub async fn names(&self) -> twinsite_api::describe::NodeNames {
-        let state = self.client.state().await.ok().and_then(|answer| answer.state);
-        state.as_ref().map(twinsite_api::describe::NodeNames::of).unwrap_or_default()
+        let state = self
+            .client
+            .state()
+            .await
+            .ok()
+            .and_then(|answer| answer.state);
+        state
+            .as_ref()
+            .map(twinsite_api::describe::NodeNames::of)
+            .unwrap_or_default()
     }
 
     async fn move_to(&self, kind: MoveKind, to: &SiteName) -> Result<(), ClusterApiError> {
@@ -120,19 +172,33 @@ impl DrillApi {
             plan_only: false,
             close: false,
         };
-        self.client.move_ip(kind, wanted).await.map(drop).map_err(refused)
+        self.client
+            .move_ip(kind, wanted)
+            .await
+            .map(drop)
+            .map_err(refused)
     }
 }
 
 fn refused(error: twinsite_api::ApiError) -> ClusterApiError {
     let forbidden = error.reason == twinsite_api::ErrorReason::RuleForbids;
     let no_candidate = error.reason == twinsite_api::ErrorReason::NoCandidate;
-    ClusterApiError { retryable: error.retryable(), forbidden, no_candidate, message: error.message }
+    ClusterApiError {
+        retryable: error.retryable(),
+        forbidden,
+        no_candidate,
+        message: error.message,
+    }
 }
 
 /// Returns an error that a retry cannot fix.
 fn permanent_error(message: String) -> ClusterApiError {
-    ClusterApiError { message, retryable: false, forbidden: false, no_candidate: false }
+    ClusterApiError {
+        message,
+        retryable: false,
+        forbidden: false,
+        no_candidate: false,
+    }
 }
 
 fn name<T>(made: Result<T, twinsite_model::NameError>) -> Result<T, ClusterApiError> {
@@ -147,15 +213,35 @@ impl ClusterApi for DrillApi {
     fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>> {
         Box::pin(async move {
             let now = self.client.state().await.map_err(refused)?;
-            let mut messages = self.client.watch(Some(Revision(now.revision))).await.map_err(refused)?;
+            let mut messages = self
+                .client
+                .watch(Some(Revision(now.revision)))
+                .await
+                .map_err(refused)?;
             let (sender, receiver) = mpsc::channel(QUEUE);
             let entrances = self.entrances.clone();
-            let is_own = move |event: &Event| event.floating_ip().is_none_or(|ip| !entrances.contains(ip));
+            let is_own =
+                move |event: &Event| event.floating_ip().is_none_or(|ip| !entrances.contains(ip));
             tokio::spawn(async move {
                 while let Some(message) = messages.recv().await {
-                    let WatchMessage::Change { revision, at, events } = message else { continue };
+                    let WatchMessage::Change {
+                        revision,
+                        at,
+                        events,
+                    } = message
+                    else {
+                        continue;
+                    };
                     for event in events.into_iter().filter(&is_own) {
-                        if sender.send(DrillEvent { revision, at, event }).await.is_err() {
+                        if sender
+                            .send(DrillEvent {
+                                revision,
+                                at,
+                                event,
+                            })
+                            .await
+                            .is_err()
+                        {
                             return;
                         }
                     }
@@ -174,7 +260,13 @@ impl ClusterApi for DrillApi {
     }
 
     fn pause(&self, duration: Duration) -> BoxFuture<'_, Result<(), ClusterApiError>> {
-        Box::pin(async move { self.client.pause(Some(duration), "drill").await.map(drop).map_err(refused) })
+        Box::pin(async move {
+            self.client
+                .pause(Some(duration), "drill")
+                .await
+                .map(drop)
+                .map_err(refused)
+        })
     }
 
     fn resume(&self) -> BoxFuture<'_, Result<(), ClusterApiError>> {
@@ -197,15 +289,26 @@ impl ClusterApi for DrillApi {
     fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
             let json = String::from_utf8_lossy(&twinsite_model::spec::to_json(spec)).into_owned();
-            self.client.apply_spec(json, None).await.map(drop).map_err(refused)
+            self.client
+                .apply_spec(json, None)
+                .await
+                .map(drop)
+                .map_err(refused)
         })
     }
 
     fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
-            let id = self.nodes.iter().find(|(name, _)| name == node).map(|(_, id)| *id);
+            let id = self
+                .nodes
+                .iter()
+                .find(|(name, _)| name == node)
+                .map(|(_, id)| *id);
             let unknown = || permanent_error(format!("there is no node {node}"));
-            self.client.transfer_leadership(id.ok_or_else(unknown)?).await.map_err(refused)
+            self.client
+                .transfer_leadership(id.ok_or_else(unknown)?)
+                .await
+                .map_err(refused)
         })
     }
 }
@@ -218,7 +321,9 @@ impl LiveCluster for DrillApi {
             let drill = state.and_then(|state| state.drill.as_ref());
             let stopped = drill.filter(|drill| !drill.stopped_by.is_empty());
             Ok(LiveStatus {
-                paused_by: state.and_then(|state| state.pause.as_ref()).map(|pause| pause.by.clone()),
+                paused_by: state
+                    .and_then(|state| state.pause.as_ref())
+                    .map(|pause| pause.by.clone()),
                 drill: drill.map(|drill| DrillId(drill.id)),
                 stop: stopped.map(|drill| (drill.stopped_by.clone(), drill.stop_reason.clone())),
                 cluster: self.status_of(answer)?,
@@ -235,8 +340,14 @@ impl LiveCluster for DrillApi {
                 plan_only: true,
                 close: false,
             };
-            let plan = self.client.move_ip(MoveKind::Switchover, wanted).await.map_err(refused)?.plan;
-            let plan = plan.ok_or_else(|| permanent_error("the response contains no plan".to_owned()))?;
+            let plan = self
+                .client
+                .move_ip(MoveKind::Switchover, wanted)
+                .await
+                .map_err(refused)?
+                .plan;
+            let plan =
+                plan.ok_or_else(|| permanent_error("the response contains no plan".to_owned()))?;
             Ok(PlannedMove {
                 target: NodeName::new(plan.target_name.as_str()).ok(),
                 refusal: (!plan.refusal.is_empty()).then_some(plan.refusal),
@@ -258,8 +369,12 @@ impl LiveCluster for DrillApi {
     }
 
     fn cancel_move<'a>(&'a self, why: &'a str) -> BoxFuture<'a, Result<(), ClusterApiError>> {
-        Box::pin(
-            async move { self.client.abort(self.named().as_deref(), why).await.map(drop).map_err(refused) },
-        )
+        Box::pin(async move {
+            self.client
+                .abort(self.named().as_deref(), why)
+                .await
+                .map(drop)
+                .map_err(refused)
+        })
     }
 }

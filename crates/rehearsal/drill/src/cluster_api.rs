@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use twinsite_model::{
-    ClusterSpec, Event, Generation, NodeName, Revision, SiteName, Token, UpstreamName, Verdict, WallTime,
+    ClusterSpec, Event, Generation, NodeName, Revision, SiteName, Token, UpstreamName, Verdict,
+    WallTime,
 };
 
 /// The cluster at one moment.

@@ -60,7 +60,11 @@ pub enum Failure {
 
 /// Makes one connection attempt from `from` to `to`. It times out after `timeout` or [`CONNECT_TIMEOUT`],
 /// whichever is shorter.
-pub async fn connect(from: IpAddr, to: SocketAddr, timeout: Duration) -> Result<TcpStream, Failure> {
+pub async fn connect(
+    from: IpAddr,
+    to: SocketAddr,
+    timeout: Duration,
+) -> Result<TcpStream, Failure> {
     let attempt = async { bound_socket(from)?.connect(to).await };
     match tokio::time::timeout(timeout.min(CONNECT_TIMEOUT), attempt).await {
         Err(_) => Err(Failure::Unanswered),
@@ -77,7 +81,11 @@ pub async fn connect(from: IpAddr, to: SocketAddr, timeout: Duration) -> Result<
 }
 
 fn bound_socket(from: IpAddr) -> io::Result<TcpSocket> {
-    let socket = if from.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    let socket = if from.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
     socket.bind(SocketAddr::new(from, 0))?;
     Ok(socket)
 }
@@ -91,13 +99,21 @@ impl Cookies {
     pub fn store(&mut self, headers: &HeaderMap) {
         let lines = headers.get_all(http::header::SET_COOKIE).iter();
         let pairs = lines.filter_map(|line| line.to_str().ok()?.split(';').next()?.split_once('='));
-        self.0.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        self.0
+            .extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 
     /// Adds the cookies to a request.
     pub fn add_to(&self, headers: &mut HeaderMap) {
-        let pairs: Vec<_> = self.0.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        if let Some(line) = HeaderValue::from_str(&pairs.join("; ")).ok().filter(|line| !line.is_empty()) {
+        let pairs: Vec<_> = self
+            .0
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        if let Some(line) = HeaderValue::from_str(&pairs.join("; "))
+            .ok()
+            .filter(|line| !line.is_empty())
+        {
             headers.insert(http::header::COOKIE, line);
         }
     }
@@ -129,13 +145,18 @@ impl KeepAliveConnection {
         if abrupt {
             SockRef::from(&stream).set_linger(Some(Duration::ZERO)).ok();
         }
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|_| Failure::Broken)?;
+        let (sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|_| Failure::Broken)?;
         let driver = tokio::spawn(async move {
             // Errors reach the requests too, and are counted there.
             connection.await.ok();
         });
-        Ok(Self { sender, driver, cookies: Cookies::default() })
+        Ok(Self {
+            sender,
+            driver,
+            cookies: Cookies::default(),
+        })
     }
 
     /// Sends a traced GET and reads the whole response.
@@ -159,14 +180,19 @@ impl KeepAliveConnection {
             .body(Empty::new())
             .map_err(|_| Failure::Broken)?;
         self.cookies.add_to(request.headers_mut());
-        let answer = self
-            .sender
-            .send_request(request)
-            .await
-            .map_err(|error| if error.is_canceled() { Failure::Closed } else { Failure::Broken })?;
+        let answer = self.sender.send_request(request).await.map_err(|error| {
+            if error.is_canceled() {
+                Failure::Closed
+            } else {
+                Failure::Broken
+            }
+        })?;
         let (head, body) = answer.into_parts();
-        let body =
-            Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|_| Failure::Broken)?.to_bytes();
+        let body = Limited::new(body, BODY_BYTES_MAX)
+            .collect()
+            .await
+            .map_err(|_| Failure::Broken)?
+            .to_bytes();
         let closes = head
             .headers
             .get(http::header::CONNECTION)
@@ -176,7 +202,12 @@ impl KeepAliveConnection {
         }
         let identity = identity(&head.headers).or_else(|| identity_in_body(&body));
         self.cookies.store(&head.headers);
-        Ok(ClientResponse { status: head.status.as_u16(), identity, closes, body })
+        Ok(ClientResponse {
+            status: head.status.as_u16(),
+            identity,
+            closes,
+            body,
+        })
     }
 }
 
@@ -209,7 +240,13 @@ pub async fn get_once(
     path: &str,
     timeout: Duration,
 ) -> Result<ClientResponse, Failure> {
-    let ask =
-        async { KeepAliveConnection::open(from, to, timeout, true).await?.get(to, path, timeout).await };
-    tokio::time::timeout(timeout, ask).await.unwrap_or(Err(Failure::TimedOut))
+    let ask = async {
+        KeepAliveConnection::open(from, to, timeout, true)
+            .await?
+            .get(to, path, timeout)
+            .await
+    };
+    tokio::time::timeout(timeout, ask)
+        .await
+        .unwrap_or(Err(Failure::TimedOut))
 }

@@ -32,7 +32,8 @@ pub trait StepExecutor: Send {
     fn begin_step(&mut self, _number: usize) {}
 
     /// Waits, and fails as soon as the drill is aborted.
-    fn delay(&mut self, duration: Duration) -> impl Future<Output = Result<(), Self::Abort>> + Send;
+    fn delay(&mut self, duration: Duration)
+    -> impl Future<Output = Result<(), Self::Abort>> + Send;
 
     /// Performs any action but a repetition.
     fn execute(
@@ -49,7 +50,10 @@ pub async fn run_steps<E: StepExecutor>(
 ) -> Result<(), Interruption<E::Abort>> {
     for (number, step) in (1..).zip(scenario.steps()) {
         executor.begin_step(number);
-        executor.delay(step.after.in_timing(timing)).await.map_err(Interruption::Aborted)?;
+        executor
+            .delay(step.after.in_timing(timing))
+            .await
+            .map_err(Interruption::Aborted)?;
         let result = match &step.action {
             Action::Repeat(steps) => repeat(steps, timing, executor).await,
             action => executor.execute(action).await,
@@ -67,14 +71,20 @@ async fn repeat<E: StepExecutor>(
     for number in 1..=repeat.times {
         let next = now() + repeat.every.in_timing(timing);
         for step in &repeat.steps {
-            executor.delay(step.after.in_timing(timing)).await.map_err(Interruption::Aborted)?;
+            executor
+                .delay(step.after.in_timing(timing))
+                .await
+                .map_err(Interruption::Aborted)?;
             let result = executor.execute(&step.action).await;
             result.map_err(|interruption| {
                 interruption.at(&format!("repetition {number} of {}", repeat.times))
             })?;
         }
         if number < repeat.times {
-            executor.delay(next.saturating_duration_since(now())).await.map_err(Interruption::Aborted)?;
+            executor
+                .delay(next.saturating_duration_since(now()))
+                .await
+                .map_err(Interruption::Aborted)?;
         }
     }
     Ok(())

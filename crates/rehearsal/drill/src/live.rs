@@ -19,7 +19,9 @@ mod run;
 mod steps;
 
 pub use admissible::{admissible, not_measured};
-pub use cluster::{ClientObservations, LiveCluster, LiveStatus, PlannedMove, Probes, RuleEvaluation};
+pub use cluster::{
+    ClientObservations, LiveCluster, LiveStatus, PlannedMove, Probes, RuleEvaluation,
+};
 pub use limits::lasts_at_most;
 pub use preview::{Guard, Preview, PreviewError, PreviewStep, prepare};
 pub use probes::HttpProbes;

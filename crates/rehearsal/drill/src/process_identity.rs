@@ -49,14 +49,18 @@ impl ProcessState {
 impl ProcessIdentity {
     /// Returns the identity of this process.
     pub fn own() -> io::Result<Self> {
-        Self::of(std::process::id()).ok_or_else(|| io::Error::other("/proc does not show this process"))
+        Self::of(std::process::id())
+            .ok_or_else(|| io::Error::other("/proc does not show this process"))
     }
 
     /// Returns the process that has this PID now, if any. A zombie does not count.
     pub fn of(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (state, started) = parse(&stat);
-        (state != ProcessState::Gone).then_some(Self { pid, started: started? })
+        (state != ProcessState::Gone).then_some(Self {
+            pid,
+            started: started?,
+        })
     }
 
     /// Sends a signal unless the process has exited. Uses a pidfd, because the PID may have been reused.
@@ -94,14 +98,20 @@ impl ProcessIdentity {
 /// Parses the state and start time from `/proc/PID/stat`. The line contains the program's name, which may
 /// have any characters.
 fn parse(stat: &str) -> (ProcessState, Option<u64>) {
-    let mut fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ');
+    let mut fields = stat
+        .rsplit_once(") ")
+        .map_or("", |(_, rest)| rest)
+        .split(' ');
     let state = match fields.next().unwrap_or_default() {
         "T" | "t" => ProcessState::Frozen,
         "" | "Z" | "X" | "x" => ProcessState::Gone,
         _ => ProcessState::Running,
     };
     // The state is the third field, and the start time the twenty-second.
-    (state, fields.nth(18).and_then(|started| started.parse().ok()))
+    (
+        state,
+        fields.nth(18).and_then(|started| started.parse().ok()),
+    )
 }
 
 #[cfg(test)]
@@ -113,7 +123,13 @@ mod tests {
     fn a_reused_pid_is_another_process() {
         let own = ProcessIdentity::own().unwrap();
         assert!(own.is_alive());
-        assert!(!ProcessIdentity { started: own.started + 1, ..own }.is_alive());
+        assert!(
+            !ProcessIdentity {
+                started: own.started + 1,
+                ..own
+            }
+            .is_alive()
+        );
     }
 
     #[test]
@@ -122,7 +138,10 @@ mod tests {
         let identity = ProcessIdentity::of(child.id()).unwrap();
         identity.signal(Signal::KILL).unwrap();
         assert!(identity.wait(Duration::from_secs(10)));
-        assert!(fs::exists(format!("/proc/{}", identity.pid)).unwrap(), "its parent has not asked yet");
+        assert!(
+            fs::exists(format!("/proc/{}", identity.pid)).unwrap(),
+            "its parent has not asked yet"
+        );
         assert_eq!(ProcessState::of(identity.pid), ProcessState::Gone);
         child.wait().unwrap();
         identity.signal(Signal::KILL).unwrap();

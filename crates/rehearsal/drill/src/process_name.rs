@@ -25,9 +25,10 @@ impl ProcessName {
     /// Returns the process's host in a lab.
     pub fn host(&self) -> &str {
         match self {
-            Self::Node(name) | Self::Guardian(name) | Self::ManagedRedis(name) | Self::Endpoint(name) => {
-                name.as_str()
-            }
+            Self::Node(name)
+            | Self::Guardian(name)
+            | Self::ManagedRedis(name)
+            | Self::Endpoint(name) => name.as_str(),
             Self::Instance(name) => name.as_str(),
             Self::Redis => REDIS,
         }

@@ -193,7 +193,10 @@ pub struct RunReport {
     pub logs: Vec<Log>,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde requires a reference"
+)]
 fn is_false(value: &bool) -> bool {
     !value
 }
@@ -249,7 +252,10 @@ pub struct Requests {
 
 impl From<&ClientRequestCounts> for Requests {
     fn from(counts: &ClientRequestCounts) -> Self {
-        let failures = counts.failed.iter().map(|(failure, count)| (failure.to_string(), *count));
+        let failures = counts
+            .failed
+            .iter()
+            .map(|(failure, count)| (failure.to_string(), *count));
         Self {
             ok: counts.ok,
             failed: counts.failures(),
@@ -274,11 +280,17 @@ pub struct Attempts {
 impl Attempts {
     /// Sums the attempts of keep-alive clients and new connections.
     pub fn of(requests: &ClientRequestCounts, connects: &ClientRequestCounts) -> Self {
-        let mut attempts = Self { refused: requests.refused() + connects.refused(), ..Self::default() };
+        let mut attempts = Self {
+            refused: requests.refused() + connects.refused(),
+            ..Self::default()
+        };
         for (client, counts) in [("browser", requests), ("new connection", connects)] {
             for (failure, count) in counts.broken() {
                 attempts.broken += count;
-                *attempts.broken_by.entry(format!("{client}: {failure}")).or_default() += count;
+                *attempts
+                    .broken_by
+                    .entry(format!("{client}: {failure}"))
+                    .or_default() += count;
             }
         }
         attempts
@@ -298,7 +310,11 @@ pub struct TunnelReport {
 
 impl From<gap::Tunnels> for TunnelReport {
     fn from(tunnels: gap::Tunnels) -> Self {
-        Self { lost: tunnels.lost, back: tunnels.back, longest_ms: crate::time::whole_ms(tunnels.longest) }
+        Self {
+            lost: tunnels.lost,
+            back: tunnels.back,
+            longest_ms: crate::time::whole_ms(tunnels.longest),
+        }
     }
 }
 
@@ -356,7 +372,8 @@ pub fn disturbs(profile: Profile) -> Duration {
 impl RunReport {
     /// Whether the measuring machine stalled long enough to invalidate the run's times.
     pub fn is_disturbed(&self, profile: Profile) -> bool {
-        self.machine_stalled_ms.is_some_and(|ms| Duration::from_millis(ms) >= disturbs(profile))
+        self.machine_stalled_ms
+            .is_some_and(|ms| Duration::from_millis(ms) >= disturbs(profile))
     }
 }
 

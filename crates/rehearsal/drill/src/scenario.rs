@@ -21,8 +21,9 @@ pub use check::ScenarioError;
 pub use limit::{Limit, LimitError};
 pub use schema::json_schema;
 pub use steps::{
-    Action, Condition, Cut, Hosts, Leadership, MoveDestination, NetworkFaultStep, PolicyChange, Processes,
-    RecoveryStep, RedisAction, RepeatStep, ScenarioStep, ShapingStep, SpecChange, Upstream, WaitStep,
+    Action, Condition, Cut, Hosts, Leadership, MoveDestination, NetworkFaultStep, PolicyChange,
+    Processes, RecoveryStep, RedisAction, RepeatStep, ScenarioStep, ShapingStep, SpecChange,
+    Upstream, WaitStep,
 };
 pub use target::{InstanceTarget, NodeTarget, SiteTarget};
 
@@ -289,7 +290,10 @@ pub struct ObservationSettings {
 
 impl Default for ObservationSettings {
     fn default() -> Self {
-        Self { settle: Limit::fixed(Duration::from_secs(15)), hold: HumanDuration(Duration::from_secs(1)) }
+        Self {
+            settle: Limit::fixed(Duration::from_secs(15)),
+            hold: HumanDuration(Duration::from_secs(1)),
+        }
     }
 }
 
@@ -377,7 +381,10 @@ pub enum ReturnMethod {
 
 impl Default for ReturnSettings {
     fn default() -> Self {
-        Self { by: ReturnMethod::Repair, within: Limit::fixed(Duration::from_secs(30)) }
+        Self {
+            by: ReturnMethod::Repair,
+            within: Limit::fixed(Duration::from_secs(30)),
+        }
     }
 }
 
@@ -392,8 +399,15 @@ impl Scenario {
         let breaks_bodies = self.steps.iter().any(|step| {
             matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, ResponseMode::Wrong | ResponseMode::Truncated))
         });
-        let probe = if breaks_bodies { ProbeKind::Http } else { ProbeKind::SocketIo };
-        ClusterShape { probe, ..self.topology.shape() }
+        let probe = if breaks_bodies {
+            ProbeKind::Http
+        } else {
+            ProbeKind::SocketIo
+        };
+        ClusterShape {
+            probe,
+            ..self.topology.shape()
+        }
     }
 
     /// Reads and checks a scenario file.
@@ -406,7 +420,10 @@ impl Scenario {
         read_text(path, FILE_BYTES_MAX).map_err(|FileError { file, diagnostics }| {
             diagnostics
                 .into_iter()
-                .map(|diagnostic| ScenarioError { file: file.clone(), diagnostic })
+                .map(|diagnostic| ScenarioError {
+                    file: file.clone(),
+                    diagnostic,
+                })
                 .collect()
         })
     }

@@ -21,6 +21,8 @@ pub fn now() -> Instant {
 }
 
 pub fn wall_now() -> WallTime {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     WallTime(whole_ms(since))
 }

@@ -49,7 +49,10 @@ pub struct DrillOptions {
 
 impl Default for DrillOptions {
     fn default() -> Self {
-        Self { runs: 1, abort: CancellationToken::new() }
+        Self {
+            runs: 1,
+            abort: CancellationToken::new(),
+        }
     }
 }
 
@@ -67,9 +70,14 @@ pub struct DrillProgress {
 }
 
 /// Checks that the scenario can run on a cluster with this store and network mode.
-pub fn suits(scenario: &Scenario, ground: NetworkMode, store: &StoreChoice) -> Result<(), EngineError> {
+pub fn suits(
+    scenario: &Scenario,
+    ground: NetworkMode,
+    store: &StoreChoice,
+) -> Result<(), EngineError> {
     if scenario.guards.store == StoreRequirement::OwnRedis && *store != StoreChoice::OwnRedis {
-        let problem = "the scenario breaks Redis, so it needs its own; run it without --redis and --embedded";
+        let problem =
+            "the scenario breaks Redis, so it needs its own; run it without --redis and --embedded";
         return Err(EngineError::Guard(problem.to_owned()));
     }
     if scenario.guards.network == NetworkRequirement::Lab && ground != NetworkMode::Lab {
@@ -110,11 +118,22 @@ pub async fn run(
     let pulse = StallMonitor::start()?;
     for number in 1..=runs {
         let mut on_progress = |now: &str, clients: Option<&Arc<Recorder>>| {
-            progress(DrillProgress { run: number, runs, now: now.to_owned(), clients: clients.cloned() });
+            progress(DrillProgress {
+                run: number,
+                runs,
+                now: now.to_owned(),
+                clients: clients.cloned(),
+            });
         };
         // A run changes the cluster only from its first step on, so it can be cancelled at any point before.
         let began = Instant::now();
-        let new = run::Run::new(scenario, backend, api, options.abort.clone(), &mut on_progress);
+        let new = run::Run::new(
+            scenario,
+            backend,
+            api,
+            options.abort.clone(),
+            &mut on_progress,
+        );
         let Some(run) = options.abort.run_until_cancelled(new).await else {
             aborted = true;
             break;
@@ -124,8 +143,8 @@ pub async fn run(
             Err(error) => Err(error),
         };
         let stalled = pulse.most_lost(began, Instant::now());
-        let (mut report, found) =
-            performed.map_err(|problem| excused(problem, stalled, disturbs(backend.layout().profile)))?;
+        let (mut report, found) = performed
+            .map_err(|problem| excused(problem, stalled, disturbs(backend.layout().profile)))?;
         report.machine_stalled_ms = Some(twinsite_drill::time::whole_ms(stalled));
         report.logs = backend.logs();
         aborted = report.aborted;
@@ -153,7 +172,10 @@ fn excused(problem: EngineError, stalled: Duration, disturbs: Duration) -> Engin
         return problem;
     }
     let stalled = Duration::from_millis(twinsite_drill::time::whole_ms(stalled));
-    EngineError::Disturbed { stalled, problem: Box::new(problem) }
+    EngineError::Disturbed {
+        stalled,
+        problem: Box::new(problem),
+    }
 }
 
 /// Builds the report and its verdict.

@@ -122,7 +122,16 @@ impl LabNetwork {
     pub fn clear_hosts(&self, floating: IpAddr) -> Result<(), LabError> {
         let floating = host_prefix(floating);
         for host in self.hosts.iter().filter(|host| host.site.is_some()) {
-            let address = ["-netns", &host.namespace, "address", "flush", "dev", INTERFACE, "to", &floating];
+            let address = [
+                "-netns",
+                &host.namespace,
+                "address",
+                "flush",
+                "dev",
+                INTERFACE,
+                "to",
+                &floating,
+            ];
             run("ip", &address)?;
             flush_firewall(&host.name)?;
         }
@@ -130,15 +139,30 @@ impl LabNetwork {
     }
 
     /// Sets the shaping of traffic from one site to another. Clients still reach every host.
-    pub(crate) fn set_link(&self, from: &SiteName, to: &SiteName, shape: LinkShape) -> Result<(), LabError> {
-        let missing = || LabError::NoLink { from: from.clone(), to: to.clone() };
-        self.links.as_ref().ok_or_else(missing)?.direction(from, to)?.set(shape);
+    pub(crate) fn set_link(
+        &self,
+        from: &SiteName,
+        to: &SiteName,
+        shape: LinkShape,
+    ) -> Result<(), LabError> {
+        let missing = || LabError::NoLink {
+            from: from.clone(),
+            to: to.clone(),
+        };
+        self.links
+            .as_ref()
+            .ok_or_else(missing)?
+            .direction(from, to)?
+            .set(shape);
         Ok(())
     }
 
     /// Returns the shaping of traffic from one site to another.
     pub(crate) fn link(&self, from: &SiteName, to: &SiteName) -> LinkShape {
-        let direction = self.links.as_ref().and_then(|links| links.direction(from, to).ok());
+        let direction = self
+            .links
+            .as_ref()
+            .and_then(|links| links.direction(from, to).ok());
         direction.map(Direction::shape).unwrap_or_default()
     }
 
@@ -165,7 +189,10 @@ impl Drop for LabNetwork {
 /// Removes all packet filter rules on a host, as a firewall restart does.
 pub(crate) fn flush_firewall(host: &str) -> Result<(), LabError> {
     require_nft()?;
-    run("ip", &["netns", "exec", &namespace(host), "nft", "flush", "ruleset"])
+    run(
+        "ip",
+        &["netns", "exec", &namespace(host), "nft", "flush", "ruleset"],
+    )
 }
 
 /// Adds or removes a rule that drops traffic to a port at a host's public interface, as a careless rule would.
@@ -183,11 +210,27 @@ pub(crate) fn set_port_closed(host: &str, port: u16, closed: bool) -> Result<(),
 
 /// Bind-mounts a file over another for one process only. `ip netns exec` has given the process its own mount namespace.
 pub(crate) fn bind_for(pid: u32, file: &Path, over: &Path) -> Result<(), LabError> {
-    let (pid, file, over) = (pid.to_string(), file.to_string_lossy(), over.to_string_lossy());
-    run("nsenter", &["--mount", "--target", &pid, "mount", "--bind", &file, &over])
+    let (pid, file, over) = (
+        pid.to_string(),
+        file.to_string_lossy(),
+        over.to_string_lossy(),
+    );
+    run(
+        "nsenter",
+        &["--mount", "--target", &pid, "mount", "--bind", &file, &over],
+    )
 }
 
 /// Removes such a bind mount.
 pub(crate) fn unbind_for(pid: u32, over: &Path) -> Result<(), LabError> {
-    run("nsenter", &["--mount", "--target", &pid.to_string(), "umount", &over.to_string_lossy()])
+    run(
+        "nsenter",
+        &[
+            "--mount",
+            "--target",
+            &pid.to_string(),
+            "umount",
+            &over.to_string_lossy(),
+        ],
+    )
 }

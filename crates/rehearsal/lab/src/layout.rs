@@ -18,7 +18,9 @@ use std::path::PathBuf;
 use twinsite_drill::scenario::topology::{ClusterShape, Family, NetworkMode, StoreChoice};
 use twinsite_model::dial::DialRule;
 use twinsite_model::spec::{AnnounceMode, Cidr, NodeKind, ProbeKind};
-use twinsite_model::{ClusterName, FloatingIpName, NodeId, NodeName, Profile, SiteName, UpstreamName};
+use twinsite_model::{
+    ClusterName, FloatingIpName, NodeId, NodeName, Profile, SiteName, UpstreamName,
+};
 use twinsite_provider_simulator::SimulatedProvider as Api;
 
 /// The port of the consensus between nodes.
@@ -109,7 +111,8 @@ const SITES: [&str; 3] = ["gra", "sbg", "wit"];
 
 #[allow(clippy::expect_used)] // every argument below is built from the constants above and small numbers
 fn name<T: std::str::FromStr<Err = twinsite_model::ids::NameError>>(text: &str) -> T {
-    text.parse().expect("lower-case letters, digits and dashes make a name")
+    text.parse()
+        .expect("lower-case letters, digits and dashes make a name")
 }
 
 impl Layout {
@@ -130,26 +133,47 @@ impl Layout {
             NetworkMode::Loopback => Family::Ipv4,
             NetworkMode::Lab => shape.family,
         };
-        let address = |network, host| networks::private_address(ground, family, block, network, host);
-        let provider = shape.provider.as_ref().filter(|_| ground == NetworkMode::Lab).map(|plan| plan.api);
+        let address =
+            |network, host| networks::private_address(ground, family, block, network, host);
+        let provider = shape
+            .provider
+            .as_ref()
+            .filter(|_| ground == NetworkMode::Lab)
+            .map(|plan| plan.api);
         let on_interface = networks::public_address(ground, family, block, FLOATING_NETWORK, 10);
-        let floating = if provider.is_some() { ROUTED } else { on_interface };
+        let floating = if provider.is_some() {
+            ROUTED
+        } else {
+            on_interface
+        };
         let sites: Vec<SiteName> = SITES.iter().map(|site| name(site)).collect();
         let mut nodes = Vec::new();
         let mut instances = Vec::new();
         for (site, number) in sites.iter().zip(1_u8..) {
             let witness = usize::from(number) == sites.len();
-            let count = if witness { 1 } else { shape.nodes_per_site.clamp(1, 8) };
+            let count = if witness {
+                1
+            } else {
+                shape.nodes_per_site.clamp(1, 8)
+            };
             for n in 1..=count {
                 nodes.push(NodeLayout {
                     id: NodeId(nodes.len() as u64 + 1),
                     name: name(&format!("{site}-{n}")),
                     site: site.clone(),
-                    kind: if witness { NodeKind::Witness } else { NodeKind::Proxy },
+                    kind: if witness {
+                        NodeKind::Witness
+                    } else {
+                        NodeKind::Proxy
+                    },
                     ip: address(number, n),
                 });
             }
-            for n in 1..=if witness { 0 } else { shape.instances_per_site.clamp(1, 8) } {
+            for n in 1..=if witness {
+                0
+            } else {
+                shape.instances_per_site.clamp(1, 8)
+            } {
                 let host = (n - 1) % count + 1;
                 let own = SocketAddr::new(address(number, 10 + n), MEETING_PORT);
                 let shared = SocketAddr::new(address(number, host), MEETING_PORT + u16::from(n));
@@ -178,7 +202,9 @@ impl Layout {
             block,
             cluster: name(&format!("demo-{block}")),
             profile,
-            entrance_node: shape.second_entrance.then(|| name(&format!("{}-1", sites[1]))),
+            entrance_node: shape
+                .second_entrance
+                .then(|| name(&format!("{}-1", sites[1]))),
             sites,
             nodes,
             instances,
@@ -204,12 +230,19 @@ impl Layout {
     }
 
     /// The meeting instances of a site.
-    pub fn instances_at<'a>(&'a self, site: &'a SiteName) -> impl Iterator<Item = &'a InstanceLayout> {
-        self.instances.iter().filter(move |instance| instance.site == *site)
+    pub fn instances_at<'a>(
+        &'a self,
+        site: &'a SiteName,
+    ) -> impl Iterator<Item = &'a InstanceLayout> {
+        self.instances
+            .iter()
+            .filter(move |instance| instance.site == *site)
     }
 
     pub fn serving_sites(&self) -> impl Iterator<Item = &SiteName> {
-        self.sites.iter().filter(|site| self.instances_at(site).next().is_some())
+        self.sites
+            .iter()
+            .filter(|site| self.instances_at(site).next().is_some())
     }
 
     /// Returns the HTTP listener on a node's own public address.
@@ -242,7 +275,13 @@ impl Layout {
 
     /// Where the cluster's own Redis listens.
     pub fn redis(&self) -> SocketAddr {
-        let ip = networks::private_address(self.ground, self.family, self.block, self.sites.len() as u8, 9);
+        let ip = networks::private_address(
+            self.ground,
+            self.family,
+            self.block,
+            self.sites.len() as u8,
+            9,
+        );
         SocketAddr::new(ip, REDIS_PORT)
     }
 
@@ -278,7 +317,10 @@ impl Layout {
 
     /// A site's number, from 1.
     pub fn site_number(&self, site: &SiteName) -> u8 {
-        self.sites.iter().position(|known| known == site).map_or(0, |index| index as u8 + 1)
+        self.sites
+            .iter()
+            .position(|known| known == site)
+            .map_or(0, |index| index as u8 + 1)
     }
 
     /// The dial map of the nodes of a site.
@@ -300,13 +342,17 @@ impl Layout {
 
     /// Returns the address through which each site's nodes reach the floating address, wherever it is held.
     pub fn floating_relayed_addresses(&self) -> Vec<FloatingRelayedAddress> {
-        let (NetworkMode::Loopback, IpAddr::V4(floating)) = (self.ground, self.floating.ip()) else {
+        let (NetworkMode::Loopback, IpAddr::V4(floating)) = (self.ground, self.floating.ip())
+        else {
             return Vec::new();
         };
         let [.., host] = floating.octets();
         let passages = self.sites.iter().map(|from| FloatingRelayedAddress {
             from: from.clone(),
-            via: SocketAddr::new(self.address(10 * self.site_number(from), host), self.floating.port()),
+            via: SocketAddr::new(
+                self.address(10 * self.site_number(from), host),
+                self.floating.port(),
+            ),
             target: self.floating,
         });
         passages.collect()
@@ -334,16 +380,30 @@ impl Layout {
         if self.ground == NetworkMode::Lab {
             return passages;
         }
-        let pairs = self.sites.iter().flat_map(|from| self.sites.iter().map(move |to| (from, to)));
+        let pairs = self
+            .sites
+            .iter()
+            .flat_map(|from| self.sites.iter().map(move |to| (from, to)));
         for (from, to) in pairs.filter(|(from, to)| from != to) {
             let mut targets = Vec::new();
             for node in self.nodes_at(to) {
-                let ports = [Some(PEER_PORT), Some(API_PORT), node.kind.serves().then_some(HTTP_PORT)];
-                targets.extend(ports.into_iter().flatten().map(|port| SocketAddr::new(node.ip, port)));
+                let ports = [
+                    Some(PEER_PORT),
+                    Some(API_PORT),
+                    node.kind.serves().then_some(HTTP_PORT),
+                ];
+                targets.extend(
+                    ports
+                        .into_iter()
+                        .flatten()
+                        .map(|port| SocketAddr::new(node.ip, port)),
+                );
             }
             targets.extend(self.instances_at(to).map(|instance| instance.address));
             targets.extend(
-                self.managed_servers().filter(|(node, _)| node.site == *to).map(|(_, address)| address),
+                self.managed_servers()
+                    .filter(|(node, _)| node.site == *to)
+                    .map(|(_, address)| address),
             );
             if self.store == StoreChoice::OwnRedis && Some(to) == self.sites.last() {
                 targets.push(self.redis());
@@ -361,8 +421,11 @@ impl Layout {
     /// The addresses at which a node is reached, from its own site and from the others.
     pub fn addresses_of(&self, node: &NodeLayout) -> Vec<IpAddr> {
         let own = SocketAddr::new(node.ip, 0);
-        let mut seen: Vec<_> =
-            self.sites.iter().map(|from| self.seen_from(from, &node.site, own).ip()).collect();
+        let mut seen: Vec<_> = self
+            .sites
+            .iter()
+            .map(|from| self.seen_from(from, &node.site, own).ip())
+            .collect();
         seen.dedup(); // in a lab it is the same from everywhere
         seen
     }
@@ -375,7 +438,9 @@ pub(crate) fn host_prefix(address: IpAddr) -> String {
 
 #[allow(clippy::expect_used)] // built from numbers
 fn network(block: u8, network: u8) -> Cidr {
-    format!("127.{block}.{network}.0/24").parse().expect("four numbers and a length make a prefix")
+    format!("127.{block}.{network}.0/24")
+        .parse()
+        .expect("four numbers and a length make a prefix")
 }
 
 #[cfg(test)]

@@ -33,8 +33,14 @@ pub(crate) fn listeners(table: impl Read, address: SocketAddr) -> io::Result<BTr
 }
 
 fn last_line_is_no_listener(table: &[u8]) -> bool {
-    let complete = table.rsplitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
-    let last = complete.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    let complete = table
+        .rsplitn(2, |byte| *byte == b'\n')
+        .nth(1)
+        .unwrap_or_default();
+    let last = complete
+        .rsplit(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or_default();
     let line = String::from_utf8_lossy(last);
     let state = line.split_whitespace().nth(3);
     // The header line has "st" in that column.
@@ -47,17 +53,24 @@ fn inodes(table: &str, address: SocketAddr) -> BTreeSet<u64> {
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
     // The kernel prints four octets at a time, in native byte order.
-    let numbers =
-        octets.as_chunks::<4>().0.iter().map(|octets| format!("{:08X}", u32::from_ne_bytes(*octets)));
+    let numbers = octets
+        .as_chunks::<4>()
+        .0
+        .iter()
+        .map(|octets| format!("{:08X}", u32::from_ne_bytes(*octets)));
     let wanted = format!("{}:{:04X}", numbers.collect::<String>(), address.port());
     // Only lines of this address are split, because the sampler reads the table every few milliseconds.
     let prefix = format!(" {wanted} ");
     let lines = table
         .lines()
-        .filter(|line| line.split_once(':').is_some_and(|(_, rest)| rest.starts_with(&prefix)))
+        .filter(|line| {
+            line.split_once(':')
+                .is_some_and(|(_, rest)| rest.starts_with(&prefix))
+        })
         .map(|line| line.split_whitespace().collect::<Vec<_>>());
     let ours = lines.filter(|fields| fields.get(3) == Some(&TCP_LISTEN));
-    ours.filter_map(|fields| fields.get(9)?.parse().ok()).collect()
+    ours.filter_map(|fields| fields.get(9)?.parse().ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -69,12 +82,22 @@ mod tests {
         let heading = "  sl  local_address rem_address   st tx_queue\n";
         let listener = "   0: 0A00467F:1F90 00000000:0000 0A 0:0 00:0 0 0 0 77 1\n";
         let other = "   1: 0A00467F:1F90 0100007F:A0A0 06 0:0 00:0 0 0 0 0 1\n";
-        assert!(!last_line_is_no_listener(format!("{heading}{listener}   2: 0A").as_bytes()));
-        assert!(last_line_is_no_listener(format!("{heading}{listener}{other}").as_bytes()));
+        assert!(!last_line_is_no_listener(
+            format!("{heading}{listener}   2: 0A").as_bytes()
+        ));
+        assert!(last_line_is_no_listener(
+            format!("{heading}{listener}{other}").as_bytes()
+        ));
         let address = "127.70.0.10:8080".parse().unwrap();
-        assert_eq!(inodes(&format!("{heading}{listener}{other}"), address), BTreeSet::from([77]));
+        assert_eq!(
+            inodes(&format!("{heading}{listener}{other}"), address),
+            BTreeSet::from([77])
+        );
         let listener = "   0: 000088FD00000000000000000A000000:1F90 0:0 0A 0:0 00:0 0 0 0 78 1\n";
         let address = "[fd88::a]:8080".parse().unwrap();
-        assert_eq!(inodes(&format!("{heading}{listener}"), address), BTreeSet::from([78]));
+        assert_eq!(
+            inodes(&format!("{heading}{listener}"), address),
+            BTreeSet::from([78])
+        );
     }
 }

@@ -80,13 +80,32 @@ pub fn run(config: MeetingConfig) -> BoxFuture<'static, Result<(), MeetingError>
 impl Meeting {
     /// Binds the address. Port 0 picks a free port: see [`Meeting::address`].
     pub async fn bind(config: MeetingConfig) -> Result<Self, MeetingError> {
-        let listener = TcpListener::bind(config.listen)
-            .await
-            .map_err(|source| MeetingError::Listen { listen: config.listen, source })?;
-        let MeetingConfig { name, announced_file, answers_file, redis, .. } = config;
+        let listener =
+            TcpListener::bind(config.listen)
+                .await
+                .map_err(|source| MeetingError::Listen {
+                    listen: config.listen,
+                    source,
+                })?;
+        let MeetingConfig {
+            name,
+            announced_file,
+            answers_file,
+            redis,
+            ..
+        } = config;
         let logins = redis.map(Logins::new).transpose()?;
-        let instance = Instance { name, announced_file, answers_file, logins, rooms: Rooms::default() };
-        Ok(Self { listener, instance: Arc::new(instance) })
+        let instance = Instance {
+            name,
+            announced_file,
+            answers_file,
+            logins,
+            rooms: Rooms::default(),
+        };
+        Ok(Self {
+            listener,
+            instance: Arc::new(instance),
+        })
     }
 
     /// Returns the listen address.
@@ -97,7 +116,11 @@ impl Meeting {
     /// Serves connections indefinitely.
     pub async fn serve(self) {
         let Self { listener, instance } = self;
-        let limits = Limits { connections: CONNECTIONS_MAX, idle: HEAD_TIMEOUT, head_bytes: 32 * 1024 };
+        let limits = Limits {
+            connections: CONNECTIONS_MAX,
+            idle: HEAD_TIMEOUT,
+            head_bytes: 32 * 1024,
+        };
         let respond = move |request| routes::answer(Arc::clone(&instance), request);
         twinsite_http_server::serve(listener, limits, respond).await;
     }

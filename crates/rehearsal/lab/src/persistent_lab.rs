@@ -17,9 +17,12 @@ mod supervisor;
 mod tests;
 
 pub use control::{
-    ANSWER_TIMEOUT, ControlError, ControlSocket, LabRequest, LabResponse, LinkChange, ProcessAction, ask,
+    ANSWER_TIMEOUT, ControlError, ControlSocket, LabRequest, LabResponse, LinkChange,
+    ProcessAction, ask,
 };
-pub use registry::{LabClaim, LabCleanupResult, LabRegistry, LabRegistryError, Record, RegisteredLab};
+pub use registry::{
+    LabClaim, LabCleanupResult, LabRegistry, LabRegistryError, Record, RegisteredLab,
+};
 pub use status::{HostStatus, LabStatus, LinkStatus, ProcessStatus};
 pub use supervisor::LabSupervisor;
 

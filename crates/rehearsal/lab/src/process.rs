@@ -60,7 +60,9 @@ pub enum ProcessError {
     #[error(transparent)]
     Provider(#[from] crate::provider::LabProviderError),
     /// A program cannot be started.
-    #[error("cannot start {process} ({program}): {source}; check that the program exists and may be run")]
+    #[error(
+        "cannot start {process} ({program}): {source}; check that the program exists and may be run"
+    )]
     Spawn {
         /// The affected process.
         process: ProcessName,
@@ -105,7 +107,9 @@ pub enum ProcessError {
     #[error("there is no {0} in this cluster")]
     Unknown(ProcessName),
     /// The requested fault needs a Redis that belongs to the cluster.
-    #[error("this cluster does not run a Redis of its own; run the drill without --redis and --embedded")]
+    #[error(
+        "this cluster does not run a Redis of its own; run the drill without --redis and --embedded"
+    )]
     NotOurRedis,
     /// A Redis command failed.
     #[error("redis: {0}")]

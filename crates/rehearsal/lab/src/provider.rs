@@ -12,7 +12,8 @@ use twinsite_drill::scenario::provider_plan::{ProviderFaultSpec, ProviderPlan};
 use twinsite_model::NodeName;
 use twinsite_model::spec::ServerName;
 use twinsite_provider_simulator::{
-    Address, Config, Delay, PORT, SimulatedProvider as Api, SimulatedServer, Simulator, SimulatorStartError,
+    Address, Config, Delay, PORT, SimulatedProvider as Api, SimulatedServer, Simulator,
+    SimulatorStartError,
 };
 
 /// An error of the simulated provider.
@@ -53,7 +54,9 @@ pub struct LabProvider {
 
 impl fmt::Debug for LabProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Provider").field("nodes", &self.nodes).finish_non_exhaustive()
+        f.debug_struct("Provider")
+            .field("nodes", &self.nodes)
+            .finish_non_exhaustive()
     }
 }
 
@@ -65,7 +68,11 @@ impl LabProvider {
         lab: &LabNetwork,
     ) -> Result<Self, LabProviderError> {
         let wrong = |error: &dyn fmt::Display| LabProviderError::Name(error.to_string());
-        let owners: Vec<_> = layout.nodes.iter().filter(|node| node.kind.may_own()).collect();
+        let owners: Vec<_> = layout
+            .nodes
+            .iter()
+            .filter(|node| node.kind.may_own())
+            .collect();
         let mut servers = Vec::new();
         let mut nodes = BTreeMap::new();
         for node in owners {
@@ -74,9 +81,16 @@ impl LabProvider {
             servers.push(server(name, node, layout.public_address(node.ip)));
         }
         let Some(first) = servers.first().map(|server| server.name.clone()) else {
-            return Err(LabProviderError::Name("no node may own the address".to_owned()));
+            return Err(LabProviderError::Name(
+                "no node may own the address".to_owned(),
+            ));
         };
-        let block = layout.floating.ip().to_string().parse().map_err(|error| wrong(&error))?;
+        let block = layout
+            .floating
+            .ip()
+            .to_string()
+            .parse()
+            .map_err(|error| wrong(&error))?;
         let mut tasks = Config::default().tasks;
         if plan.api == Api::HetznerRobot {
             tasks.takes = Delay::Between(Duration::from_secs(40), Duration::from_mins(1));
@@ -87,13 +101,26 @@ impl LabProvider {
             time_scale: plan.time_scale,
             namespace: Some(lab.clients()),
             servers,
-            addresses: vec![Address { block, routed_to: first }],
+            addresses: vec![Address {
+                block,
+                routed_to: first,
+            }],
             faults: plan.faults.iter().map(|fault| fault.0.clone()).collect(),
             ..Config::default()
         };
         let simulator = Simulator::start(plan.api, config, None).await?;
-        let usual_faults = simulator.view().faults.iter().map(|fault| fault.number).max().unwrap_or(0);
-        Ok(Self { simulator, usual_faults, nodes })
+        let usual_faults = simulator
+            .view()
+            .faults
+            .iter()
+            .map(|fault| fault.number)
+            .max()
+            .unwrap_or(0);
+        Ok(Self {
+            simulator,
+            usual_faults,
+            nodes,
+        })
     }
 
     /// Returns the settings and credentials with which nodes call the provider.
@@ -111,29 +138,51 @@ impl LabProvider {
         match self.simulator.provider() {
             Api::Ovh => {
                 if let Some(key) = config.ovh.keys.first() {
-                    secret("application_secret_file", "application.secret", key.application_secret.reveal());
-                    secret("consumer_key_file", "consumer.key", key.consumer_key.reveal());
+                    secret(
+                        "application_secret_file",
+                        "application.secret",
+                        key.application_secret.reveal(),
+                    );
+                    secret(
+                        "consumer_key_file",
+                        "consumer.key",
+                        key.consumer_key.reveal(),
+                    );
                     keys.insert("application_key", key.application_key.clone());
                 }
             }
             Api::HetznerRobot => {
                 let password = config.robot.password.as_ref();
-                secret("password_file", "password", password.map_or("", |password| password.reveal()));
+                secret(
+                    "password_file",
+                    "password",
+                    password.map_or("", |password| password.reveal()),
+                );
                 keys.insert("user", config.robot.user.clone());
             }
         }
-        Access { section: self.simulator.provider().as_str(), keys, files }
+        Access {
+            section: self.simulator.provider().as_str(),
+            keys,
+            files,
+        }
     }
 
     /// Injects a fault.
     pub fn inject(&self, fault: &ProviderFaultSpec) -> Result<(), LabProviderError> {
-        self.simulator.fault(fault.0.clone()).map(drop).map_err(LabProviderError::Fault)
+        self.simulator
+            .fault(fault.0.clone())
+            .map(drop)
+            .map_err(LabProviderError::Fault)
     }
 
     /// Clears the faults that a drill has injected.
     pub fn mend(&self) {
         let faults = self.simulator.view().faults;
-        for fault in faults.iter().filter(|fault| fault.number > self.usual_faults) {
+        for fault in faults
+            .iter()
+            .filter(|fault| fault.number > self.usual_faults)
+        {
             // The fault may have expired meanwhile.
             drop(self.simulator.heal(Some(fault.number)));
         }
@@ -143,7 +192,11 @@ impl LabProvider {
     pub fn is_settled_at(&self, node: &NodeName) -> bool {
         self.simulator.view().addresses.iter().all(|address| {
             !address.is_busy
-                && address.routed_to.as_ref().and_then(|server| self.nodes.get(server)) == Some(node)
+                && address
+                    .routed_to
+                    .as_ref()
+                    .and_then(|server| self.nodes.get(server))
+                    == Some(node)
         })
     }
 
@@ -160,7 +213,10 @@ impl LabProvider {
 
     /// Like [`Self::worked_in`], plus the time for which the rate limit may hide each failed move.
     pub fn delayed_in(&self, period: Period) -> Duration {
-        covered(&with_failures(self.simulator.work(), &self.simulator.failures()), period)
+        covered(
+            &with_failures(self.simulator.work(), &self.simulator.failures()),
+            period,
+        )
     }
 }
 
@@ -202,7 +258,11 @@ fn server(name: ServerName, node: &NodeLayout, public: IpAddr) -> SimulatedServe
         name,
         region: format!("eu-west-{}", node.site),
         number: u32::try_from(node.id.0).ok(),
-        ip: if let IpAddr::V4(ip) = public { Some(ip) } else { None },
+        ip: if let IpAddr::V4(ip) = public {
+            Some(ip)
+        } else {
+            None
+        },
         ipv6_net: None,
         via: Some(public),
         device: None,
@@ -218,24 +278,58 @@ mod tests {
     fn work_at_the_same_time_counts_once() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let work = [(at(0), Some(at(12))), (at(11), Some(at(14))), (at(18), None)];
-        let covered = |from, to| covered(&work, Period { from: at(from), to: at(to) }).as_secs();
-        assert_eq!([covered(10, 20), covered(14, 18), covered(11, 12), covered(0, 30)], [6, 0, 1, 26]);
+        let work = [
+            (at(0), Some(at(12))),
+            (at(11), Some(at(14))),
+            (at(18), None),
+        ];
+        let covered = |from, to| {
+            covered(
+                &work,
+                Period {
+                    from: at(from),
+                    to: at(to),
+                },
+            )
+            .as_secs()
+        };
+        assert_eq!(
+            [
+                covered(10, 20),
+                covered(14, 18),
+                covered(11, 12),
+                covered(0, 30)
+            ],
+            [6, 0, 1, 26]
+        );
     }
 
     #[test]
     fn a_failure_excuses_only_one_polling_interval() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let work = vec![(at(0), Some(at(4))), (at(5), Some(at(9))), (at(15), Some(at(19)))];
-        let delayed = covered(&with_failures(work, &[at(4), at(9)]), Period { from: at(0), to: at(19) });
+        let work = vec![
+            (at(0), Some(at(4))),
+            (at(5), Some(at(9))),
+            (at(15), Some(at(19))),
+        ];
+        let delayed = covered(
+            &with_failures(work, &[at(4), at(9)]),
+            Period {
+                from: at(0),
+                to: at(19),
+            },
+        );
         assert_eq!(delayed, Duration::from_secs(9 + 4) + FAILURE_DELAY);
     }
 
     #[test]
     fn faults_use_the_syntax_of_the_simulator() {
         let parse = |text: &str| ProviderFaultSpec::try_from(text.to_owned());
-        assert_eq!(parse(" down  for=10m ").unwrap().to_string(), "down for=10m");
+        assert_eq!(
+            parse(" down  for=10m ").unwrap().to_string(),
+            "down for=10m"
+        );
         assert!(parse("").unwrap_err().contains("as in"));
         assert!(parse("rain").unwrap_err().contains("unknown variant"));
     }

@@ -55,22 +55,41 @@ pub struct RandomDrill {
 
 /// Generates a drill. The same options yield the same drill. An error means a bug in this program.
 pub fn scenario(options: &RandomDrillOptions) -> Result<RandomDrill, Vec<ScenarioError>> {
-    let mut drawing = ScenarioGenerator { rng: Rng::with_seed(options.seed), text: head(options), faults: 0 };
+    let mut drawing = ScenarioGenerator {
+        rng: Rng::with_seed(options.seed),
+        text: head(options),
+        faults: 0,
+    };
     let minutes = options.minutes.clamp(*MINUTES.start(), *MINUTES.end());
     // The names of nodes and instances depend only on the shape.
-    let layout = Layout::on(options.ground, 0, Profile::Lan, &options.shape, StoreChoice::Embedded);
+    let layout = Layout::on(
+        options.ground,
+        0,
+        Profile::Lan,
+        &options.shape,
+        StoreChoice::Embedded,
+    );
     let catalog = FaultCatalog::new(&layout, options.own_redis);
     for _ in 0..minutes * 60 / SECONDS_EACH {
         drawing.episode(&catalog);
     }
     let ScenarioGenerator { text, faults, .. } = drawing;
     let scenario = Scenario::parse(&format!("random-{}.toml", options.seed), &text)?;
-    Ok(RandomDrill { text, scenario, faults })
+    Ok(RandomDrill {
+        text,
+        scenario,
+        faults,
+    })
 }
 
 /// Returns the scenario's text without the steps.
 fn head(options: &RandomDrillOptions) -> String {
-    let RandomDrillOptions { seed, minutes, shape, .. } = options;
+    let RandomDrillOptions {
+        seed,
+        minutes,
+        shape,
+        ..
+    } = options;
     let mut guards = String::new();
     if options.own_redis {
         guards.push_str("store = \"own-redis\"\n");
@@ -139,7 +158,10 @@ impl ScenarioGenerator {
         // a node that missed its lease.
         self.step(0, "do.start = { guardians = \"all\", nodes = \"all\" }");
         self.step(0, "do.wait = { until = \"healthy\", within = \"30s\" }");
-        self.step(0, "do.wait = { until = \"participants-back\", within = \"30s\" }");
+        self.step(
+            0,
+            "do.wait = { until = \"participants-back\", within = \"30s\" }",
+        );
     }
 
     fn breaks(&mut self, after_ms: u64, fault: &DrillFault) {
@@ -148,7 +170,11 @@ impl ScenarioGenerator {
     }
 
     fn step(&mut self, after_ms: u64, action: &str) {
-        let after = if after_ms == 0 { String::new() } else { format!("after = \"{after_ms}ms\"\n") };
+        let after = if after_ms == 0 {
+            String::new()
+        } else {
+            format!("after = \"{after_ms}ms\"\n")
+        };
         // Writing to a string cannot fail.
         let _ = write!(self.text, "\n[[step]]\n{after}{action}\n");
     }

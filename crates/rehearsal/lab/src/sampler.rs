@@ -18,12 +18,18 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(5);
 
 /// Whether a process holds any of these sockets.
 pub fn holds(pid: u32, inodes: &BTreeSet<u64>) -> bool {
-    let Ok(entries) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
+    let Ok(entries) = std::fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return false;
+    };
     let links = entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     links.into_iter().any(|link| {
         let text = link.to_string_lossy();
-        let inode = text.strip_prefix("socket:[").and_then(|rest| rest.strip_suffix(']'));
-        inode.and_then(|inode| inode.parse().ok()).is_some_and(|inode| inodes.contains(&inode))
+        let inode = text
+            .strip_prefix("socket:[")
+            .and_then(|rest| rest.strip_suffix(']'));
+        inode
+            .and_then(|inode| inode.parse().ok())
+            .is_some_and(|inode| inodes.contains(&inode))
     })
 }
 
@@ -36,12 +42,19 @@ pub struct Sampler {
 
 impl Sampler {
     /// Starts sampling which processes listen on a loopback address.
-    pub fn of_processes(address: SocketAddr, pids: PidTable, recorder: Arc<Recorder>) -> io::Result<Self> {
+    pub fn of_processes(
+        address: SocketAddr,
+        pids: PidTable,
+        recorder: Arc<Recorder>,
+    ) -> io::Result<Self> {
         Self::start(move |stopped| sample(address, &pids, &recorder, stopped))
     }
 
     /// Starts sampling which hosts hold the address in a lab, where each host has its own network stack.
-    pub fn of_hosts(hosts: Vec<(NodeName, HostKernel)>, recorder: Arc<Recorder>) -> io::Result<Self> {
+    pub fn of_hosts(
+        hosts: Vec<(NodeName, HostKernel)>,
+        recorder: Arc<Recorder>,
+    ) -> io::Result<Self> {
         Self::start(move |stopped| sample_hosts(hosts, &recorder, stopped))
     }
 
@@ -50,7 +63,10 @@ impl Sampler {
         let stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().name("kernel-sampler".to_owned());
         let thread = thread.spawn(move || look(&stopped))?;
-        Ok(Self { stop, thread: Some(thread) })
+        Ok(Self {
+            stop,
+            thread: Some(thread),
+        })
     }
 }
 
@@ -65,7 +81,11 @@ impl Drop for Sampler {
 
 fn sample(address: SocketAddr, pids: &PidTable, recorder: &Recorder, stopped: &AtomicBool) {
     let mut sockets = BTreeSet::new();
-    let mut period = OwnerPeriod { from: Instant::now(), to: Instant::now(), owners: BTreeSet::new() };
+    let mut period = OwnerPeriod {
+        from: Instant::now(),
+        to: Instant::now(),
+        owners: BTreeSet::new(),
+    };
     while !stopped.load(Ordering::Relaxed) {
         let now = Instant::now();
         period.to = now;
@@ -74,10 +94,18 @@ fn sample(address: SocketAddr, pids: &PidTable, recorder: &Recorder, stopped: &A
             // every process. The same sockets have the same owners, unless a fork shares them.
             Ok(seen) if seen != sockets => {
                 let all = pids.all();
-                let holders = all.into_iter().filter(|(_, pid)| !seen.is_empty() && holds(*pid, &seen));
+                let holders = all
+                    .into_iter()
+                    .filter(|(_, pid)| !seen.is_empty() && holds(*pid, &seen));
                 let owners = holders.map(|(name, _)| name).collect();
-                recorder
-                    .listeners(std::mem::replace(&mut period, OwnerPeriod { from: now, to: now, owners }));
+                recorder.listeners(std::mem::replace(
+                    &mut period,
+                    OwnerPeriod {
+                        from: now,
+                        to: now,
+                        owners,
+                    },
+                ));
                 sockets = seen;
             }
             Ok(_) => {}
@@ -95,7 +123,10 @@ fn sample_hosts(mut hosts: Vec<(NodeName, HostKernel)>, recorder: &Recorder, sto
         period.to = now;
         match query_holders(&mut hosts, HostKernel::address_state) {
             Ok(seen) if seen != period.holders => {
-                recorder.holders(std::mem::replace(&mut period, HolderPeriod::beginning(now, seen)));
+                recorder.holders(std::mem::replace(
+                    &mut period,
+                    HolderPeriod::beginning(now, seen),
+                ));
             }
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "host kernel query failed"),
@@ -121,7 +152,9 @@ mod tests {
         assert!(holds(std::process::id(), &found));
         assert!(!holds(1, &BTreeSet::from([u64::MAX])));
         // After a mere close, a child of another test could still have a copy of the socket.
-        socket2::SockRef::from(&listener).shutdown(std::net::Shutdown::Both).unwrap();
+        socket2::SockRef::from(&listener)
+            .shutdown(std::net::Shutdown::Both)
+            .unwrap();
         assert!(listening(address).unwrap().is_empty());
     }
 
@@ -131,9 +164,18 @@ mod tests {
         let period = |owners: &[&str]| OwnerPeriod {
             from,
             to: from + Duration::from_millis(30),
-            owners: owners.iter().map(|name| ProcessName::Node(name.parse().unwrap())).collect(),
+            owners: owners
+                .iter()
+                .map(|name| ProcessName::Node(name.parse().unwrap()))
+                .collect(),
         };
-        assert_eq!(doubly_owned(&[period(&["gra-1"]), period(&[])]), Duration::ZERO);
-        assert_eq!(doubly_owned(&[period(&["gra-1", "sbg-1"])]), Duration::from_millis(30));
+        assert_eq!(
+            doubly_owned(&[period(&["gra-1"]), period(&[])]),
+            Duration::ZERO
+        );
+        assert_eq!(
+            doubly_owned(&[period(&["gra-1", "sbg-1"])]),
+            Duration::from_millis(30)
+        );
     }
 }

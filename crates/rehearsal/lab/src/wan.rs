@@ -127,23 +127,44 @@ impl Wan {
     ) -> Result<Self, WanError> {
         let mut directions: BTreeMap<Pair, Arc<Direction>> = BTreeMap::new();
         for passage in passages {
-            directions.entry((passage.from.clone(), passage.to.clone())).or_default();
-            directions.entry((passage.to.clone(), passage.from.clone())).or_default();
+            directions
+                .entry((passage.from.clone(), passage.to.clone()))
+                .or_default();
+            directions
+                .entry((passage.to.clone(), passage.from.clone()))
+                .or_default();
         }
         let directions = Arc::new(directions);
         let mut builder = Builder::new_multi_thread();
-        builder.enable_all().worker_threads(1).thread_name("wan").on_thread_start(|| {
-            raise_thread_priority();
-        });
+        builder
+            .enable_all()
+            .worker_threads(1)
+            .thread_name("wan")
+            .on_thread_start(|| {
+                raise_thread_priority();
+            });
         let runtime = builder.build().map_err(WanError::Thread)?;
         let urgent = runtime.handle().clone();
-        let mut wan =
-            Self { directions, listeners: BTreeMap::new(), tasks: JoinSet::new(), runtime: Some(runtime) };
+        let mut wan = Self {
+            directions,
+            listeners: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            runtime: Some(runtime),
+        };
         for passage in passages {
             let there = wan.direction(&passage.from, &passage.to)?;
             let back = wan.direction(&passage.to, &passage.from)?;
-            let relay = wan.relay(&urgent, passage.via, passage.target, Route::Fixed(there, back), held)?;
-            wan.listeners.entry((passage.from.clone(), passage.to.clone())).or_default().push(relay);
+            let relay = wan.relay(
+                &urgent,
+                passage.via,
+                passage.target,
+                Route::Fixed(there, back),
+                held,
+            )?;
+            wan.listeners
+                .entry((passage.from.clone(), passage.to.clone()))
+                .or_default()
+                .push(relay);
         }
         // These relays are not added to `listeners`, because only the current holder determines whether a
         // connection crosses a cut.
@@ -167,7 +188,8 @@ impl Wan {
         held: &Arc<impl Send + Sync + 'static>,
     ) -> Result<Arc<Relay>, WanError> {
         let _entered = runtime.enter();
-        let relay = Relay::listen(via, target, route).map_err(|source| WanError::Listen { via, source })?;
+        let relay =
+            Relay::listen(via, target, route).map_err(|source| WanError::Listen { via, source })?;
         let relay = Arc::new(relay);
         let (serving, held) = (Arc::clone(&relay), Arc::clone(held));
         self.tasks.spawn(async move {
@@ -179,7 +201,10 @@ impl Wan {
 
     fn direction(&self, from: &SiteName, to: &SiteName) -> Result<Arc<Direction>, WanError> {
         let direction = self.directions.get(&(from.clone(), to.clone()));
-        direction.map(Arc::clone).ok_or_else(|| WanError::NoLink { from: from.clone(), to: to.clone() })
+        direction.map(Arc::clone).ok_or_else(|| WanError::NoLink {
+            from: from.clone(),
+            to: to.clone(),
+        })
     }
 
     /// Sets the traffic shaping of one direction.
@@ -221,12 +246,17 @@ impl Wan {
     /// Returns the current traffic shaping of one direction.
     pub fn shape_of(&self, from: &SiteName, to: &SiteName) -> LinkShape {
         let direction = self.directions.get(&(from.clone(), to.clone()));
-        direction.map(|direction| direction.shape()).unwrap_or_default()
+        direction
+            .map(|direction| direction.shape())
+            .unwrap_or_default()
     }
 
     /// Returns the number of bytes that all directions have carried.
     pub(crate) fn bytes(&self) -> u64 {
-        self.directions.values().map(|direction| direction.bytes()).sum()
+        self.directions
+            .values()
+            .map(|direction| direction.bytes())
+            .sum()
     }
 
     fn is_cut(&self, from: &SiteName, to: &SiteName) -> bool {

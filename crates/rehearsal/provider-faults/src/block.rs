@@ -16,7 +16,9 @@ pub struct AddressBlock {
 
 /// The text is not a valid address or block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an address or a block: write 198.51.100.7, or 198.51.100.0/29 without host bits")]
+#[error(
+    "`{0}` is not an address or a block: write 198.51.100.7, or 198.51.100.0/29 without host bits"
+)]
 pub struct AddressBlockError(String);
 
 impl AddressBlock {
@@ -47,11 +49,17 @@ impl FromStr for AddressBlock {
         let bad = || AddressBlockError(text.chars().take(60).collect());
         let Some((base, length)) = text.split_once('/') else {
             let base: IpAddr = text.parse().map_err(|_| bad())?;
-            return Ok(Self { base, length: if base.is_ipv4() { 32 } else { 128 } });
+            return Ok(Self {
+                base,
+                length: if base.is_ipv4() { 32 } else { 128 },
+            });
         };
         // `Cidr` validates the prefix.
         text.parse::<Cidr>().map_err(|_| bad())?;
-        Ok(Self { base: base.parse().map_err(|_| bad())?, length: length.parse().map_err(|_| bad())? })
+        Ok(Self {
+            base: base.parse().map_err(|_| bad())?,
+            length: length.parse().map_err(|_| bad())?,
+        })
     }
 }
 
@@ -78,7 +86,13 @@ mod tests {
         assert_eq!(block("198.51.100.7"), block("198.51.100.7/32"));
         assert_eq!(block("2001:db8::7").to_string(), "2001:db8::7/128");
         assert_ne!(block("198.51.100.8"), block("198.51.100.8/30"));
-        for wrong in ["", "198.51.100.9/30", "198.51.100.7/33", "198.51.100", "here"] {
+        for wrong in [
+            "",
+            "198.51.100.9/30",
+            "198.51.100.7/33",
+            "198.51.100",
+            "here",
+        ] {
             assert!(wrong.parse::<AddressBlock>().is_err(), "{wrong}");
         }
     }

@@ -32,7 +32,9 @@ pub enum Delay {
 
 /// The text is not a valid distribution of durations.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a valid delay: write \"30s\", \"20s..90s\" or \"35s, p99 4m\", a year at most")]
+#[error(
+    "`{0}` is not a valid delay: write \"30s\", \"20s..90s\" or \"35s, p99 4m\", a year at most"
+)]
 pub struct DelayError(String);
 
 impl Delay {
@@ -73,16 +75,28 @@ impl FromStr for Delay {
         let bad = || DelayError(text.chars().take(60).collect());
         let duration = |text: &str| {
             let parsed = humantime::parse_duration(text.trim()).map_err(|_| bad())?;
-            if parsed > LONGEST { Err(bad()) } else { Ok(parsed) }
+            if parsed > LONGEST {
+                Err(bad())
+            } else {
+                Ok(parsed)
+            }
         };
         if let Some((from, to)) = text.split_once("..") {
             let (from, to) = (duration(from)?, duration(to)?);
-            return if from <= to { Ok(Self::Between(from, to)) } else { Err(bad()) };
+            return if from <= to {
+                Ok(Self::Between(from, to))
+            } else {
+                Err(bad())
+            };
         }
         if let Some((median, p99)) = text.split_once(", p99") {
             let (median, p99) = (duration(median)?, duration(p99)?);
             let is_tail = !median.is_zero() && median <= p99;
-            return if is_tail { Ok(Self::Skewed { median, p99 }) } else { Err(bad()) };
+            return if is_tail {
+                Ok(Self::Skewed { median, p99 })
+            } else {
+                Err(bad())
+            };
         }
         duration(text).map(Self::Exactly)
     }
@@ -116,16 +130,37 @@ mod tests {
         let (tail, mut lots) = (delay("35s, p99 4m"), Rng::with_seed(1));
         let draws: Vec<_> = (0..20_000).map(|_| tail.draw(&mut lots)).collect();
         let longer_than = |limit| {
-            draws.iter().filter(|drawn| **drawn > Duration::from_secs(limit)).count() as f64 / 20_000.0
+            draws
+                .iter()
+                .filter(|drawn| **drawn > Duration::from_secs(limit))
+                .count() as f64
+                / 20_000.0
         };
-        assert!((0.48..0.52).contains(&longer_than(35)), "{}", longer_than(35));
-        assert!((0.006..0.014).contains(&longer_than(240)), "{}", longer_than(240));
+        assert!(
+            (0.48..0.52).contains(&longer_than(35)),
+            "{}",
+            longer_than(35)
+        );
+        assert!(
+            (0.006..0.014).contains(&longer_than(240)),
+            "{}",
+            longer_than(240)
+        );
         assert!(draws.iter().all(|drawn| *drawn <= Duration::from_secs(720)));
     }
 
     #[test]
     fn invalid_delays_are_rejected_with_examples() {
-        for wrong in ["", "30", "90s..20s", "4m, p99 35s", "0s, p99 4m", "20s..", "2years", "-3s"] {
+        for wrong in [
+            "",
+            "30",
+            "90s..20s",
+            "4m, p99 35s",
+            "0s, p99 4m",
+            "20s..",
+            "2years",
+            "-3s",
+        ] {
             let message = wrong.parse::<Delay>().unwrap_err().to_string();
             assert!(message.contains("20s..90s"), "{wrong}: {message}");
         }

@@ -183,7 +183,11 @@ pub struct FaultPercent(u8);
 impl TryFrom<u8> for FaultPercent {
     type Error = &'static str;
     fn try_from(number: u8) -> Result<Self, &'static str> {
-        if (1..=100).contains(&number) { Ok(Self(number)) } else { Err("write a percentage from 1 to 100") }
+        if (1..=100).contains(&number) {
+            Ok(Self(number))
+        } else {
+            Err("write a percentage from 1 to 100")
+        }
     }
 }
 
@@ -294,15 +298,20 @@ const SCHEDULE_MAX: Duration = Duration::from_hours(24 * 365);
 impl ScheduledApiFault {
     /// Schedules a fault that begins immediately and lasts until cleared.
     pub const fn now(kind: ApiFault) -> Self {
-        Self { after: None, lasts: None, kind }
+        Self {
+            after: None,
+            lasts: None,
+            kind,
+        }
     }
 
     /// Parses the command-line syntax: a kind, followed by `KEY=VALUE` parameters.
     pub fn from_words(kind: &str, words: &[String]) -> Result<Self, String> {
         let mut fields = Map::from_iter([("kind".to_owned(), Value::from(kind))]);
         for word in words {
-            let (key, value) =
-                word.split_once('=').ok_or_else(|| format!("`{word}`: write KEY=VALUE, as in for=5m"))?;
+            let (key, value) = word
+                .split_once('=')
+                .ok_or_else(|| format!("`{word}`: write KEY=VALUE, as in for=5m"))?;
             let number = value.parse::<u64>().ok().filter(|_| NUMBERS.contains(&key));
             let value = number.map_or_else(|| Value::from(value), Value::from);
             if fields.insert(key.to_owned(), value).is_some() {
@@ -333,7 +342,10 @@ impl ScheduledApiFault {
     }
 }
 
-fn taken<T: DeserializeOwned>(fields: &mut Map<String, Value>, key: &str) -> Result<Option<T>, String> {
+fn taken<T: DeserializeOwned>(
+    fields: &mut Map<String, Value>,
+    key: &str,
+) -> Result<Option<T>, String> {
     let value = fields.remove(key).map(serde_json::from_value).transpose();
     value.map_err(|error| format!("{key}: {error}"))
 }
@@ -348,7 +360,9 @@ impl<'de> Deserialize<'de> for ScheduledApiFault {
 impl fmt::Display for ScheduledApiFault {
     /// Formats the fault in command-line syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Ok(Value::Object(mut fields)) = serde_json::to_value(self) else { return Err(fmt::Error) };
+        let Ok(Value::Object(mut fields)) = serde_json::to_value(self) else {
+            return Err(fmt::Error);
+        };
         let kind = fields.remove("kind");
         f.write_str(kind.as_ref().and_then(Value::as_str).unwrap_or_default())?;
         for (key, value) in &fields {
@@ -379,7 +393,10 @@ fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Cidr>, 
         ListOrText::Several(texts) => texts,
         ListOrText::Typed(text) => text.split(',').map(str::to_owned).collect(),
     };
-    texts.iter().map(|text| text.trim().parse().map_err(de::Error::custom)).collect()
+    texts
+        .iter()
+        .map(|text| text.trim().parse().map_err(de::Error::custom))
+        .collect()
 }
 
 #[cfg(test)]
@@ -416,9 +433,17 @@ mod tests {
         ];
         for (fault, line) in file.fault.iter().zip(lines) {
             assert_eq!(fault, &typed(line).unwrap());
-            assert_eq!(&typed(&fault.to_string()).unwrap(), fault, "as it is shown: {fault}");
+            assert_eq!(
+                &typed(&fault.to_string()).unwrap(),
+                fault,
+                "as it is shown: {fault}"
+            );
             let json = serde_json::to_string(fault).unwrap();
-            assert_eq!(&serde_json::from_str::<ScheduledApiFault>(&json).unwrap(), fault, "{json}");
+            assert_eq!(
+                &serde_json::from_str::<ScheduledApiFault>(&json).unwrap(),
+                fault,
+                "{json}"
+            );
         }
     }
 
@@ -445,19 +470,33 @@ mod tests {
     fn invalid_parameters_are_rejected() {
         for (line, provider, expected) in [
             ("errors status=418", SimulatedProvider::Ovh, "status"),
-            ("rate-limit most=0 per=1m", SimulatedProvider::Ovh, "at least one"),
+            (
+                "rate-limit most=0 per=1m",
+                SimulatedProvider::Ovh,
+                "at least one",
+            ),
             ("clock", SimulatedProvider::Ovh, "either"),
             ("clock ahead=1m behind=1m", SimulatedProvider::Ovh, "either"),
             ("clock ahead=1m", SimulatedProvider::HetznerRobot, "Robot"),
-            ("task-ends how=cancelled delay=1m", SimulatedProvider::Ovh, "delay"),
-            ("revoked-permission action=fly", SimulatedProvider::Ovh, "ip:apiovh:move"),
+            (
+                "task-ends how=cancelled delay=1m",
+                SimulatedProvider::Ovh,
+                "delay",
+            ),
+            (
+                "revoked-permission action=fly",
+                SimulatedProvider::Ovh,
+                "ip:apiovh:move",
+            ),
             ("down for=2years", SimulatedProvider::Ovh, "a year"),
         ] {
             let message = typed(line).unwrap().check(provider).unwrap_err();
             assert!(message.contains(expected), "{line}: {message}");
         }
         assert_eq!(
-            typed("revoked-permission action=ip:apiovh:move").unwrap().check(SimulatedProvider::Ovh),
+            typed("revoked-permission action=ip:apiovh:move")
+                .unwrap()
+                .check(SimulatedProvider::Ovh),
             Ok(())
         );
     }

@@ -16,20 +16,41 @@ pub const PARK: &str = "ip:apiovh:park";
 pub const ASK_SERVER: &str = "dedicatedServer:apiovh:ipCanBeMovedTo/get";
 
 /// All actions.
-pub const ALL: [&str; 7] = [READ, MOVE, MOVE_TO_SERVER, READ_DESTINATIONS, READ_TASKS, PARK, ASK_SERVER];
+pub const ALL: [&str; 7] = [
+    READ,
+    MOVE,
+    MOVE_TO_SERVER,
+    READ_DESTINATIONS,
+    READ_TASKS,
+    PARK,
+    ASK_SERVER,
+];
 
 /// The minimal actions that a service account needs to move an address.
-pub const LEAST: [&str; 6] = [READ, MOVE, MOVE_TO_SERVER, READ_DESTINATIONS, READ_TASKS, ASK_SERVER];
+pub const LEAST: [&str; 6] = [
+    READ,
+    MOVE,
+    MOVE_TO_SERVER,
+    READ_DESTINATIONS,
+    READ_TASKS,
+    ASK_SERVER,
+];
 
 /// Whether `text` matches a pattern in which `*` is a wildcard.
 pub fn grants(pattern: &str, text: &str) -> bool {
     let mut pieces = pattern.split('*');
     let first = pieces.next().unwrap_or_default();
-    let Some(mut rest) = text.strip_prefix(first) else { return false };
+    let Some(mut rest) = text.strip_prefix(first) else {
+        return false;
+    };
     let mut pieces: Vec<_> = pieces.collect();
-    let Some(last) = pieces.pop() else { return rest.is_empty() };
+    let Some(last) = pieces.pop() else {
+        return rest.is_empty();
+    };
     for piece in pieces {
-        let Some(at) = rest.find(piece) else { return false };
+        let Some(at) = rest.find(piece) else {
+            return false;
+        };
         rest = &rest[at + piece.len()..];
     }
     rest.ends_with(last)

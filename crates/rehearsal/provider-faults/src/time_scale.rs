@@ -16,7 +16,11 @@ pub struct TimeScaleError(f64);
 impl TryFrom<f64> for TimeScale {
     type Error = TimeScaleError;
     fn try_from(scale: f64) -> Result<Self, TimeScaleError> {
-        if (0.1..=1_000.0).contains(&scale) { Ok(Self(scale)) } else { Err(TimeScaleError(scale)) }
+        if (0.1..=1_000.0).contains(&scale) {
+            Ok(Self(scale))
+        } else {
+            Err(TimeScaleError(scale))
+        }
     }
 }
 
@@ -35,7 +39,9 @@ impl fmt::Display for TimeScale {
 impl std::str::FromStr for TimeScale {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let number: f64 = text.parse().map_err(|_| "write a number, as in 10".to_owned())?;
+        let number: f64 = text
+            .parse()
+            .map_err(|_| "write a number, as in 10".to_owned())?;
         Self::try_from(number).map_err(|error| error.to_string())
     }
 }

@@ -43,7 +43,9 @@ impl ApiRequest {
 
 /// Splits a path and decodes each segment separately, so that `%2F` does not act as a separator.
 pub(crate) fn path_segments(path: &str) -> Vec<String> {
-    path.split('/').map(|piece| percent_decode_str(piece).decode_utf8_lossy().into_owned()).collect()
+    path.split('/')
+        .map(|piece| percent_decode_str(piece).decode_utf8_lossy().into_owned())
+        .collect()
 }
 
 /// The response to a call.
@@ -61,12 +63,24 @@ pub(crate) struct ApiResponse {
 impl ApiResponse {
     pub(crate) fn json(status: StatusCode, body: &serde_json::Value) -> Self {
         let body = body.to_string();
-        Self { status, media_type: "application/json; charset=utf-8", body, error: None, retry_after: None }
+        Self {
+            status,
+            media_type: "application/json; charset=utf-8",
+            body,
+            error: None,
+            retry_after: None,
+        }
     }
 
     pub(crate) fn html(status: StatusCode, text: &str) -> Self {
         let body = format!("<html><body><h1>{text}</h1></body></html>\n");
-        Self { status, media_type: "text/html; charset=utf-8", body, error: None, retry_after: None }
+        Self {
+            status,
+            media_type: "text/html; charset=utf-8",
+            body,
+            error: None,
+            retry_after: None,
+        }
     }
 }
 

@@ -36,7 +36,11 @@ pub(crate) struct Clock {
 
 impl Clock {
     pub(crate) fn start(scale: TimeScale) -> Self {
-        Self { started: Instant::now(), began: SystemTime::now(), scale }
+        Self {
+            started: Instant::now(),
+            began: SystemTime::now(),
+            scale,
+        }
     }
 
     pub(crate) fn now(&self) -> ScaledInstant {
@@ -72,13 +76,26 @@ mod tests {
     fn the_clock_runs_at_the_configured_scale() {
         let started = Instant::now().checked_sub(Duration::from_secs(3)).unwrap();
         let scale = TimeScale::try_from(10.0).unwrap();
-        let clock = Clock { started, began: SystemTime::UNIX_EPOCH, scale };
+        let clock = Clock {
+            started,
+            began: SystemTime::UNIX_EPOCH,
+            scale,
+        };
         let before = started.elapsed();
         let now = ScaledInstant::default().until(clock.now());
-        assert!(before * 10 <= now && now <= started.elapsed() * 10, "{now:?}");
+        assert!(
+            before * 10 <= now && now <= started.elapsed() * 10,
+            "{now:?}"
+        );
         let after_a_minute = ScaledInstant::default().after(Duration::from_mins(1));
-        assert_eq!(clock.instant(after_a_minute) - started, Duration::from_secs(6));
-        assert_eq!(clock.date(after_a_minute), SystemTime::UNIX_EPOCH + Duration::from_secs(6));
+        assert_eq!(
+            clock.instant(after_a_minute) - started,
+            Duration::from_secs(6)
+        );
+        assert_eq!(
+            clock.date(after_a_minute),
+            SystemTime::UNIX_EPOCH + Duration::from_secs(6)
+        );
     }
 
     #[test]

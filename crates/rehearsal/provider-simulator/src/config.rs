@@ -214,7 +214,9 @@ pub struct ConsumerKey {
 
 /// The minimal rules for moving an address.
 pub(crate) fn least_rules() -> Vec<String> {
-    ["GET /ip/*", "POST /ip/*/move", "GET /dedicated/server/*"].map(str::to_owned).to_vec()
+    ["GET /ip/*", "POST /ip/*/move", "GET /dedicated/server/*"]
+        .map(str::to_owned)
+        .to_vec()
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -302,11 +304,12 @@ impl Config {
             ("fault", self.faults.len()),
         ];
         if let Some((key, _)) = counts.iter().find(|(_, count)| *count > EACH_MAX) {
-            return Err(SimulatorConfigError::new(format!("{key}: more than {EACH_MAX}")));
+            return Err(SimulatorConfigError::new(format!(
+                "{key}: more than {EACH_MAX}"
+            )));
         }
         if self.servers.is_empty() || self.addresses.is_empty() {
-            let problem =
-                "no server or no address to simulate: add at least one [[server]] and one [[address]]";
+            let problem = "no server or no address to simulate: add at least one [[server]] and one [[address]]";
             return Err(SimulatorConfigError::new(problem));
         }
         for (at, server) in self.servers.iter().enumerate() {
@@ -314,10 +317,19 @@ impl Config {
         }
         for (at, address) in self.addresses.iter().enumerate() {
             let block = address.block;
-            if self.addresses[..at].iter().any(|other| other.block == block) {
-                return Err(SimulatorConfigError::new(format!("address {block}: is defined twice")));
+            if self.addresses[..at]
+                .iter()
+                .any(|other| other.block == block)
+            {
+                return Err(SimulatorConfigError::new(format!(
+                    "address {block}: is defined twice"
+                )));
             }
-            if !self.servers.iter().any(|server| server.name == address.routed_to) {
+            if !self
+                .servers
+                .iter()
+                .any(|server| server.name == address.routed_to)
+            {
                 let problem = format!(
                     "address {block}: routed_to: there is no [[server]] called {}",
                     address.routed_to
@@ -326,7 +338,8 @@ impl Config {
             }
         }
         for (at, fault) in self.faults.iter().enumerate() {
-            let fault_error = |problem| SimulatorConfigError::new(format!("fault {}: {problem}", at + 1));
+            let fault_error =
+                |problem| SimulatorConfigError::new(format!("fault {}: {problem}", at + 1));
             fault
                 .check(provider)
                 .and_then(|()| self.check_fault_targets(&fault.kind))
@@ -337,7 +350,9 @@ impl Config {
 
     /// Checks that the address and server named by a fault exist.
     pub(crate) fn check_fault_targets(&self, fault: &ApiFault) -> Result<(), String> {
-        let ApiFault::MoveByHand { address, to } = fault else { return Ok(()) };
+        let ApiFault::MoveByHand { address, to } = fault else {
+            return Ok(());
+        };
         if !self.addresses.iter().any(|known| known.block == *address) {
             return Err(format!("address: there is no [[address]] {address}"));
         }
@@ -355,7 +370,10 @@ impl Config {
         server: &SimulatedServer,
         provider: SimulatedProvider,
     ) -> Result<(), SimulatorConfigError> {
-        let problem = if self.servers[..at].iter().any(|other| other.name == server.name) {
+        let problem = if self.servers[..at]
+            .iter()
+            .any(|other| other.name == server.name)
+        {
             "is there twice"
         } else if server.via.is_some() && !server.command.is_empty() {
             "set either `via` or `command`, not both"
@@ -368,7 +386,10 @@ impl Config {
         } else {
             return Ok(());
         };
-        Err(SimulatorConfigError::new(format!("server {}: {problem}", server.name)))
+        Err(SimulatorConfigError::new(format!(
+            "server {}: {problem}",
+            server.name
+        )))
     }
 }
 
@@ -395,7 +416,10 @@ mod tests {
     fn errors_name_the_problem_and_its_location() {
         let describe_error = |text: &str| match text.parse::<Config>() {
             Err(error) => error.to_string(),
-            Ok(config) => config.check(SimulatedProvider::HetznerRobot).unwrap_err().to_string(),
+            Ok(config) => config
+                .check(SimulatedProvider::HetznerRobot)
+                .unwrap_err()
+                .to_string(),
         };
         let server = "[[server]]\nname = \"a\"\nip = \"203.0.113.1\"\nnumber = 1\n";
         for (text, expected) in [

@@ -68,7 +68,10 @@ pub struct ControlSocketError {
 }
 
 /// Sends a request to the simulator that owns this folder.
-pub fn ask(directory: &Path, request: &SimulatorRequest) -> Result<SimulatorResponse, ControlSocketError> {
+pub fn ask(
+    directory: &Path,
+    request: &SimulatorRequest,
+) -> Result<SimulatorResponse, ControlSocketError> {
     let path = directory.join(SOCKET);
     let exchange = || -> io::Result<SimulatorResponse> {
         let mut stream = Stream::connect(&path)?;
@@ -100,7 +103,9 @@ pub(crate) fn execute(request: SimulatorRequest, shared: &SimulatorContext) -> S
             (count, _) => SimulatorResponse::Done(format!("{count} faults cleared")),
         },
         SimulatorRequest::EndTask { status, .. } if !status.is_final() => {
-            SimulatorResponse::Refused("a task ends as done, customerError, ovhError or cancelled".to_owned())
+            SimulatorResponse::Refused(
+                "a task ends as done, customerError, ovhError or cancelled".to_owned(),
+            )
         }
         SimulatorRequest::EndTask { task, status } => {
             if shared.state().world.end(task, status, shared.clock.now()) {
@@ -115,8 +120,9 @@ pub(crate) fn execute(request: SimulatorRequest, shared: &SimulatorContext) -> S
 }
 
 fn inject_fault(fault: ScheduledApiFault, shared: &SimulatorContext) -> SimulatorResponse {
-    if let Err(problem) =
-        fault.check(shared.provider).and_then(|()| shared.config.check_fault_targets(&fault.kind))
+    if let Err(problem) = fault
+        .check(shared.provider)
+        .and_then(|()| shared.config.check_fault_targets(&fault.kind))
     {
         return SimulatorResponse::Refused(problem);
     }
@@ -126,7 +132,9 @@ fn inject_fault(fault: ScheduledApiFault, shared: &SimulatorContext) -> Simulato
             tracing::info!(number, fault = text, "fault injected");
             SimulatorResponse::Done(format!("fault {number}: {text}"))
         }
-        None => SimulatorResponse::Refused("too many faults are scheduled; clear some first".to_owned()),
+        None => {
+            SimulatorResponse::Refused("too many faults are scheduled; clear some first".to_owned())
+        }
     }
 }
 
@@ -149,13 +157,17 @@ pub(crate) fn bind(directory: &Path) -> io::Result<UnixListener> {
 pub(crate) async fn serve(listener: UnixListener, shared: Arc<SimulatorContext>) {
     let places = Arc::new(Semaphore::new(ASKERS_MAX));
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+            return;
+        };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let shared = Arc::clone(&shared);
                 tokio::spawn(async move {
                     // A disconnect or timeout affects only that client, so it is ignored.
-                    timeout(ASKING_MAX, handle_connection(stream, &shared)).await.ok();
+                    timeout(ASKING_MAX, handle_connection(stream, &shared))
+                        .await
+                        .ok();
                     drop(place);
                 });
             }
@@ -170,7 +182,9 @@ pub(crate) async fn serve(listener: UnixListener, shared: Arc<SimulatorContext>)
 async fn handle_connection(stream: UnixStream, shared: &SimulatorContext) -> io::Result<()> {
     let (reading, mut writing) = stream.into_split();
     let mut request_line = Vec::new();
-    tokio::io::BufReader::new(reading.take(LINE_MAX)).read_until(b'\n', &mut request_line).await?;
+    tokio::io::BufReader::new(reading.take(LINE_MAX))
+        .read_until(b'\n', &mut request_line)
+        .await?;
     let outcome = match serde_json::from_slice(&request_line) {
         Ok(request) => execute(request, shared),
         Err(error) => SimulatorResponse::Refused(format!("invalid request: {error}")),

@@ -40,10 +40,16 @@ fn next(state: &mut State, now: ScaledInstant) -> EngineAction {
 
 async fn route(order: RouteOrder, shared: &SimulatorContext) {
     let outcome = routing::apply(&order, &shared.config).await;
-    let (address, to) = (order.block, order.to.as_ref().map_or("nowhere", ServerName::as_str));
+    let (address, to) = (
+        order.block,
+        order.to.as_ref().map_or("nowhere", ServerName::as_str),
+    );
     match &outcome {
         Ok(()) => tracing::info!(%address, to, "address routed"),
         Err(why) => tracing::error!(%address, to, %why, "routing an address failed"),
     }
-    shared.state().world.routed(order, outcome, shared.clock.now());
+    shared
+        .state()
+        .world
+        .routed(order, outcome, shared.clock.now());
 }

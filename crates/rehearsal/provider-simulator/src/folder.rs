@@ -50,7 +50,11 @@ pub(crate) fn prepare(
         SimulatedProvider::HetznerRobot => {
             files.push(("user", &config.robot.user, 0o644));
             files.extend(
-                config.robot.password.as_ref().map(|password| ("password", password.reveal(), 0o600)),
+                config
+                    .robot
+                    .password
+                    .as_ref()
+                    .map(|password| ("password", password.reveal(), 0o600)),
             );
         }
     }
@@ -67,6 +71,10 @@ fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?;
     file.write_all(content.as_bytes())
 }

@@ -19,12 +19,21 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
         node_section(simulator, directory),
     );
     for server in &config.servers {
-        let by_address = server.ip.filter(|_| simulator.provider() == SimulatedProvider::HetznerRobot);
+        let by_address = server
+            .ip
+            .filter(|_| simulator.provider() == SimulatedProvider::HetznerRobot);
         let called = by_address.map_or_else(|| server.name.to_string(), |ip| ip.to_string());
         writeln!(text, "  server = \"{called}\"").ok(); // writing to a string cannot fail
     }
-    let command = format!("twinsite simulate-provider --directory {}", directory.display());
-    let address = config.addresses.first().map(|address| address.block.to_string()).unwrap_or_default();
+    let command = format!(
+        "twinsite simulate-provider --directory {}",
+        directory.display()
+    );
+    let address = config
+        .addresses
+        .first()
+        .map(|address| address.block.to_string())
+        .unwrap_or_default();
     write!(
         text,
         "\nTry, in another terminal:\n\
@@ -51,15 +60,32 @@ pub(crate) fn node_section(simulator: &Simulator, directory: &Path) -> String {
                 ("consumer_key_file", file("consumer-key")),
             ]),
             (None, account) => lines.extend([
-                ("client_id", account.map(|account| account.client_id.clone()).unwrap_or_default()),
+                (
+                    "client_id",
+                    account
+                        .map(|account| account.client_id.clone())
+                        .unwrap_or_default(),
+                ),
                 ("client_secret_file", file("client-secret")),
-                ("token_endpoint", format!("https://{}{TOKEN_PATH}", simulator.address())),
+                (
+                    "token_endpoint",
+                    format!("https://{}{TOKEN_PATH}", simulator.address()),
+                ),
             ]),
         },
         SimulatedProvider::HetznerRobot => {
-            lines.extend([("user", config.robot.user.clone()), ("password_file", file("password"))]);
+            lines.extend([
+                ("user", config.robot.user.clone()),
+                ("password_file", file("password")),
+            ]);
         }
     }
-    let lines = lines.iter().map(|(key, value)| format!("{key} = {}\n", toml::Value::from(value.as_str())));
-    format!("[provider.{}]\n{}", simulator.provider().as_str(), lines.collect::<String>())
+    let lines = lines
+        .iter()
+        .map(|(key, value)| format!("{key} = {}\n", toml::Value::from(value.as_str())));
+    format!(
+        "[provider.{}]\n{}",
+        simulator.provider().as_str(),
+        lines.collect::<String>()
+    )
 }

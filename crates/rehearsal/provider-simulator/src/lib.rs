@@ -22,8 +22,9 @@ mod world;
 
 pub use certificate::SimulatorCertificateError;
 pub use config::{
-    Address, BusyPolicy, Config, ConsumerKey, EXAMPLE, OvhAccessConfig, PORT, RobotConfig, RobotResponseMode,
-    ServiceAccount, SimulatedServer, SimulatorCertificateFiles, SimulatorConfigError, TaskBehaviour,
+    Address, BusyPolicy, Config, ConsumerKey, EXAMPLE, OvhAccessConfig, PORT, RobotConfig,
+    RobotResponseMode, ServiceAccount, SimulatedServer, SimulatorCertificateFiles,
+    SimulatorConfigError, TaskBehaviour,
 };
 pub use folder::FolderError;
 pub use schedule::ApiFaultView;
@@ -32,7 +33,8 @@ pub use simulator::{Simulator, SimulatorStartError};
 pub use twinsite_provider_faults::block::{AddressBlock, AddressBlockError};
 pub use twinsite_provider_faults::delay::{Delay, DelayError};
 pub use twinsite_provider_faults::faults::{
-    ApiFault, CallFilter, FaultPercent, STATUSES, ScheduledApiFault, TaskFailureMode, UnreachableMode,
+    ApiFault, CallFilter, FaultPercent, STATUSES, ScheduledApiFault, TaskFailureMode,
+    UnreachableMode,
 };
 pub use twinsite_provider_faults::provider::SimulatedProvider;
 pub use twinsite_provider_faults::time_scale::{TimeScale, TimeScaleError};

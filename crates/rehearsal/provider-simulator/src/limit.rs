@@ -27,7 +27,10 @@ impl RateLimiter {
             self.calls.pop_first();
         }
         let calls = self.calls.entry(caller.to_owned()).or_default();
-        while calls.front().is_some_and(|call| now.saturating_sub(*call) >= per) {
+        while calls
+            .front()
+            .is_some_and(|call| now.saturating_sub(*call) >= per)
+        {
             calls.pop_front();
         }
         match calls.front() {
@@ -49,9 +52,16 @@ mod tests {
     #[test]
     fn a_window_slides() {
         let (mut limits, hour) = (RateLimiter::default(), Duration::from_hours(1));
-        let mut call = |caller, seconds| limits.count(caller, 2, hour, Duration::from_secs(seconds));
-        assert_eq!((call("a", 0), call("a", 600), call("b", 600)), (Ok(()), Ok(()), Ok(())));
+        let mut call =
+            |caller, seconds| limits.count(caller, 2, hour, Duration::from_secs(seconds));
+        assert_eq!(
+            (call("a", 0), call("a", 600), call("b", 600)),
+            (Ok(()), Ok(()), Ok(()))
+        );
         assert_eq!(call("a", 601), Err(Duration::from_secs(2_999)));
-        assert_eq!((call("a", 3_600), call("a", 3_601)), (Ok(()), Err(Duration::from_secs(599))));
+        assert_eq!(
+            (call("a", 3_600), call("a", 3_601)),
+            (Ok(()), Err(Duration::from_secs(599)))
+        );
     }
 }

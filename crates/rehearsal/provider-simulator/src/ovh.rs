@@ -36,7 +36,15 @@ const FUNCTIONS: [&str; 5] = [
     MOVE_FUNCTION,
     "supernetByoipFailoverPartitioning",
 ];
-const STATES: [&str; 7] = ["cancelled", "customerError", "doing", "done", "init", "ovhError", "todo"];
+const STATES: [&str; 7] = [
+    "cancelled",
+    "customerError",
+    "doing",
+    "done",
+    "init",
+    "ovhError",
+    "todo",
+];
 /// Addresses move between these regions; else only within one.
 const REGIONS_TOGETHER: [&str; 3] = ["eu-west-gra", "eu-west-rbx", "eu-west-sbg"];
 
@@ -63,19 +71,33 @@ fn dispatch(
     call: &ApiRequest,
     call_context: &mut CallContext<'_>,
 ) -> Result<Value, Refusal> {
-    let path = BASES.iter().find_map(|base| call.path.strip_prefix(base)).ok_or(Refusal::NoUrl)?;
+    let path = BASES
+        .iter()
+        .find_map(|base| call.path.strip_prefix(base))
+        .ok_or(Refusal::NoUrl)?;
     let pieces = path_segments(path);
     let pieces: Vec<&str> = pieces.iter().map(String::as_str).collect();
     let (get, post) = (call.method == Method::GET, call.method == Method::POST);
     rate(call, call_context)?;
     let path = format!("/{path}");
     let allow = |call_context: &CallContext<'_>, actions| {
-        access.check(call, &RequiredPermissions { path: &path, actions }, call_context).map(drop)
+        access
+            .check(
+                call,
+                &RequiredPermissions {
+                    path: &path,
+                    actions,
+                },
+                call_context,
+            )
+            .map(drop)
     };
     match pieces[..] {
         ["auth", "time"] if get => Ok(access::time(call_context).into()),
         ["auth", "credential"] if post => credential::ask(access, call, call_context),
-        ["auth", "currentCredential"] if get => credential::current(access, call, &path, call_context),
+        ["auth", "currentCredential"] if get => {
+            credential::current(access, call, &path, call_context)
+        }
         ["ip", ip] if get => {
             allow(call_context, &[READ])?;
             parameters(call, &[])?;
@@ -104,18 +126,32 @@ fn dispatch(
         ["ip", ip, "task", id] if get => {
             allow(call_context, &[READ_TASKS])?;
             let block = block(ip, call_context)?;
-            let id = id.parse().map_err(|_| Refusal::InvalidParameter("taskId", "long"))?;
-            let task = call_context.world.task(TaskId(id)).filter(|task| task.block == block);
-            task.map(|task| task_json(task, call_context.clock)).ok_or(Refusal::NoTask)
+            let id = id
+                .parse()
+                .map_err(|_| Refusal::InvalidParameter("taskId", "long"))?;
+            let task = call_context
+                .world
+                .task(TaskId(id))
+                .filter(|task| task.block == block);
+            task.map(|task| task_json(task, call_context.clock))
+                .ok_or(Refusal::NoTask)
         }
         ["dedicated", "server", name, "ipCanBeMovedTo"] if get => {
             allow(call_context, &[ASK_SERVER])?;
             parameters(call, &["ip"])?;
-            let server = call_context.config.servers.iter().find(|server| server.name.as_str() == name);
+            let server = call_context
+                .config
+                .servers
+                .iter()
+                .find(|server| server.name.as_str() == name);
             let server = server.ok_or(Refusal::NoService)?;
             let ip = parameter(call, "ip").ok_or(Refusal::MissingParameter("ip"))?;
             let can_go = can_go(block(ip, call_context)?, &server.name, call_context.config);
-            if can_go { Ok(Value::Null) } else { Err(Refusal::IllegalDestination) }
+            if can_go {
+                Ok(Value::Null)
+            } else {
+                Err(Refusal::IllegalDestination)
+            }
         }
         ["auth", "time" | "credential" | "currentCredential"]
         | ["ip", _]
@@ -128,35 +164,60 @@ fn dispatch(
 
 /// Counts a call against the limit of its consumer key, or against an injected limit.
 fn rate(call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), Refusal> {
-    let injected = call_context.schedule.now(call_context.now).find_map(|fault| match fault {
-        ApiFault::RateLimit { most, per } => Some((*most, per.0)),
-        _ => None,
-    });
+    let injected = call_context
+        .schedule
+        .now(call_context.now)
+        .find_map(|fault| match fault {
+            ApiFault::RateLimit { most, per } => Some((*most, per.0)),
+            _ => None,
+        });
     // All tokens share one limit. Calls without credentials have none.
-    let caller = call.header("x-ovh-consumer").or_else(|| call.header("authorization").map(|_| "token"));
-    let own = (call_context.config.ovh.requests_per_minute, std::time::Duration::from_mins(1));
-    let ((most @ 1.., per), Some(caller)) = (injected.unwrap_or(own), caller) else { return Ok(()) };
-    let counted = call_context.limits.count(caller, most, per, call_context.clock.uptime());
+    let caller = call
+        .header("x-ovh-consumer")
+        .or_else(|| call.header("authorization").map(|_| "token"));
+    let own = (
+        call_context.config.ovh.requests_per_minute,
+        std::time::Duration::from_mins(1),
+    );
+    let ((most @ 1.., per), Some(caller)) = (injected.unwrap_or(own), caller) else {
+        return Ok(());
+    };
+    let counted = call_context
+        .limits
+        .count(caller, most, per, call_context.clock.uptime());
     call_context.limits.violations += u64::from(counted.is_err() && injected.is_none());
     counted.map_err(Refusal::TooMany)
 }
 
 /// Looks up a block by name. Only a single address may omit the prefix length.
 fn block(text: &str, call_context: &CallContext<'_>) -> Result<AddressBlock, Refusal> {
-    let block = text.parse().map_err(|_| Refusal::InvalidParameter("ip", "ipBlock"))?;
-    call_context.world.blocks().find(|known| *known == block).ok_or(Refusal::NoService)
+    let block = text
+        .parse()
+        .map_err(|_| Refusal::InvalidParameter("ip", "ipBlock"))?;
+    call_context
+        .world
+        .blocks()
+        .find(|known| *known == block)
+        .ok_or(Refusal::NoService)
 }
 
 /// Rejects query parameters that are not in `known`.
 fn parameters(call: &ApiRequest, known: &[&str]) -> Result<(), Refusal> {
-    match call.query.iter().find(|(key, _)| !known.contains(&key.as_str())) {
+    match call
+        .query
+        .iter()
+        .find(|(key, _)| !known.contains(&key.as_str()))
+    {
         Some((key, _)) => Err(Refusal::UnknownParameter(key.clone())),
         None => Ok(()),
     }
 }
 
 fn parameter<'a>(call: &'a ApiRequest, name: &str) -> Option<&'a str> {
-    call.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    call.query
+        .iter()
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.as_str())
 }
 
 /// Parses the body as a JSON object and rejects fields that are not in `known`. A call without parameters may
@@ -168,7 +229,8 @@ fn body(call: &ApiRequest, known: &[&str]) -> Result<Map<String, Value>, Refusal
     if call.media_type() != "application/json" {
         return Err(Refusal::NotJson);
     }
-    let fields: Map<String, Value> = serde_json::from_slice(&call.body).map_err(|_| Refusal::NotJson)?;
+    let fields: Map<String, Value> =
+        serde_json::from_slice(&call.body).map_err(|_| Refusal::NotJson)?;
     match fields.keys().find(|key| !known.contains(&key.as_str())) {
         Some(key) => Err(Refusal::UnknownParameter(key.clone())),
         None => Ok(fields),
@@ -182,7 +244,10 @@ fn region<'a>(name: &ServerName, config: &'a Config) -> &'a str {
 
 /// The region of a block is the one in which it was ordered.
 fn home(block: AddressBlock, config: &Config) -> &str {
-    let address = config.addresses.iter().find(|address| address.block == block);
+    let address = config
+        .addresses
+        .iter()
+        .find(|address| address.block == block);
     address.map_or("", |address| region(&address.routed_to, config))
 }
 
@@ -193,7 +258,11 @@ fn can_go(block: AddressBlock, to: &ServerName, config: &Config) -> bool {
 
 fn describe(block: AddressBlock, call_context: &CallContext<'_>) -> Value {
     let home = home(block, call_context.config);
-    let regions = if REGIONS_TOGETHER.contains(&home) { REGIONS_TOGETHER.to_vec() } else { vec![home] };
+    let regions = if REGIONS_TOGETHER.contains(&home) {
+        REGIONS_TOGETHER.to_vec()
+    } else {
+        vec![home]
+    };
     json!({
         "ip": block,
         "type": "failover",
@@ -212,8 +281,13 @@ fn describe(block: AddressBlock, call_context: &CallContext<'_>) -> Value {
 }
 
 fn destinations(block: AddressBlock, config: &Config) -> Value {
-    let legal = config.servers.iter().filter(|server| can_go(block, &server.name, config));
-    let legal: Vec<_> = legal.map(|server| json!({ "service": server.name, "nexthop": [] })).collect();
+    let legal = config
+        .servers
+        .iter()
+        .filter(|server| can_go(block, &server.name, config));
+    let legal: Vec<_> = legal
+        .map(|server| json!({ "service": server.name, "nexthop": [] }))
+        .collect();
     json!({
         "dedicatedServer": legal,
         "vps": [],
@@ -231,8 +305,14 @@ fn destination(
     config: &Config,
 ) -> Result<ServerName, Refusal> {
     let to = body.get("to").ok_or(Refusal::MissingParameter("to"))?;
-    let to = to.as_str().ok_or(Refusal::InvalidParameter("to", "string"))?;
-    let server = config.servers.iter().find(|server| server.name.as_str() == to).ok_or(Refusal::NoService)?;
+    let to = to
+        .as_str()
+        .ok_or(Refusal::InvalidParameter("to", "string"))?;
+    let server = config
+        .servers
+        .iter()
+        .find(|server| server.name.as_str() == to)
+        .ok_or(Refusal::NoService)?;
     // Only cloud projects have next hops, and there are none here.
     let has_next_hop = body.get("nexthop").is_some_and(|hop| !hop.is_null());
     if has_next_hop || !can_go(block, &server.name, config) {
@@ -246,11 +326,17 @@ fn begin(
     to: Option<ServerName>,
     call_context: &mut CallContext<'_>,
 ) -> Result<Value, Refusal> {
-    if call_context.config.tasks.when_busy == BusyPolicy::Refuse && call_context.world.is_busy(block) {
+    if call_context.config.tasks.when_busy == BusyPolicy::Refuse
+        && call_context.world.is_busy(block)
+    {
         return Err(Refusal::Busy);
     }
-    let taken =
-        call_context.world.take(block, to, call_context.now, call_context.schedule.now(call_context.now));
+    let taken = call_context.world.take(
+        block,
+        to,
+        call_context.now,
+        call_context.schedule.now(call_context.now),
+    );
     let task = taken.map_err(|why| match why {
         MoveRejection::Full => Refusal::Busy,
         MoveRejection::NoAddress => Refusal::NoService,
@@ -258,7 +344,11 @@ fn begin(
     Ok(task_json(task, call_context.clock))
 }
 
-fn list(block: AddressBlock, call: &ApiRequest, call_context: &CallContext<'_>) -> Result<Value, Refusal> {
+fn list(
+    block: AddressBlock,
+    call: &ApiRequest,
+    call_context: &CallContext<'_>,
+) -> Result<Value, Refusal> {
     parameters(call, &["function", "status"])?;
     let (function, status) = (parameter(call, "function"), parameter(call, "status"));
     if function.is_some_and(|function| !FUNCTIONS.contains(&function)) {
@@ -273,7 +363,12 @@ fn list(block: AddressBlock, call: &ApiRequest, call_context: &CallContext<'_>) 
             && function.is_none_or(|function| function == MOVE_FUNCTION)
             && status.is_none_or(|status| status == task.status.as_str())
     };
-    Ok(call_context.world.tasks().filter(is_asked_for).map(|task| json!(task.id)).collect())
+    Ok(call_context
+        .world
+        .tasks()
+        .filter(is_asked_for)
+        .map(|task| json!(task.id))
+        .collect())
 }
 
 fn task_json(task: &Task, clock: &Clock) -> Value {

@@ -34,10 +34,18 @@ pub(crate) struct RobotAuthenticator {
 
 impl RobotAuthenticator {
     pub(crate) fn new(user: &str, password: SimulatorSecret) -> Self {
-        Self { user: user.to_owned(), password, wrong: BTreeMap::new() }
+        Self {
+            user: user.to_owned(),
+            password,
+            wrong: BTreeMap::new(),
+        }
     }
 
-    fn check(&mut self, call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), ApiResponse> {
+    fn check(
+        &mut self,
+        call: &ApiRequest,
+        call_context: &mut CallContext<'_>,
+    ) -> Result<(), ApiResponse> {
         let refused = || error(401, "UNAUTHORIZED", "Unauthorized");
         let (count, since) = self.wrong.get(&call.from).copied().unwrap_or_default();
         let (now, is_blocked) = (call_context.clock.uptime(), count >= WRONG_MAX);
@@ -45,13 +53,17 @@ impl RobotAuthenticator {
             call_context.limits.violations += 1;
             return Err(refused());
         }
-        let expired = call_context.schedule.now(call_context.now).any(|fault| match fault {
-            ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| *key == self.user),
-            _ => false,
-        });
+        let expired = call_context
+            .schedule
+            .now(call_context.now)
+            .any(|fault| match fault {
+                ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| *key == self.user),
+                _ => false,
+            });
         let given = basic(call);
-        let is_right =
-            given.is_some_and(|(user, password)| user == self.user && password == self.password.reveal());
+        let is_right = given.is_some_and(|(user, password)| {
+            user == self.user && password == self.password.reveal()
+        });
         if is_right && !expired {
             self.wrong.remove(&call.from);
             return Ok(());
@@ -86,17 +98,27 @@ fn dispatch(
     let block = match pieces[..] {
         ["", "server"] if call.method == Method::GET => {
             rate("GET server", SERVER_LISTS_MAX, call_context)?;
-            return Ok(Reply::Now(ApiResponse::json(StatusCode::OK, &servers(call_context.config))));
+            return Ok(Reply::Now(ApiResponse::json(
+                StatusCode::OK,
+                &servers(call_context.config),
+            )));
         }
         ["", "failover"] => None,
         ["", "failover", ip] => {
             let ip: Option<IpAddr> = ip.parse().ok();
-            let found = call_context.world.blocks().find(|block| Some(block.base()) == ip);
+            let found = call_context
+                .world
+                .blocks()
+                .find(|block| Some(block.base()) == ip);
             Some(found.ok_or_else(not_found)?)
         }
         _ => return Err(error(404, "NOT_FOUND", "Not found")),
     };
-    let endpoint = format!("{} {}", call.method, if block.is_some() { "address" } else { "list" });
+    let endpoint = format!(
+        "{} {}",
+        call.method,
+        if block.is_some() { "address" } else { "list" }
+    );
     let rate = |call_context: &mut CallContext<'_>, most| rate(&endpoint, most, call_context);
     match (&call.method, block) {
         (&Method::GET, None) => {
@@ -119,7 +141,8 @@ fn dispatch(
             rate(call_context, WRITES_MAX)?;
             let to = destination(block, call, call_context.config)?;
             if call_context.world.is_busy(block) {
-                let message = "Switching the failover IP address is blocked due to another active request";
+                let message =
+                    "Switching the failover IP address is blocked due to another active request";
                 return Err(error(409, "FAILOVER_LOCKED", message));
             }
             if call_context.world.routed_to(block) == Some(&to) {
@@ -131,7 +154,8 @@ fn dispatch(
         (&Method::DELETE, Some(block)) => {
             rate(call_context, WRITES_MAX)?;
             if call_context.world.is_busy(block) {
-                let message = "Deleting the failover IP routing is blocked due to another active request";
+                let message =
+                    "Deleting the failover IP routing is blocked due to another active request";
                 return Err(error(409, "FAILOVER_LOCKED", message));
             }
             begin(block, None, call_context)
@@ -155,7 +179,10 @@ pub(crate) fn simulated(status: u16) -> ApiResponse {
     match status {
         403 | 429 => limited(READS_MAX, HOUR),
         409 => error(409, "CONFLICT", "Simulated fault"),
-        503 => ApiResponse::html(StatusCode::SERVICE_UNAVAILABLE, "Service unavailable due to maintenance"),
+        503 => ApiResponse::html(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "Service unavailable due to maintenance",
+        ),
         status => error(status, "INTERNAL_ERROR", "Simulated fault"),
     }
 }
@@ -171,13 +198,22 @@ fn begin(
         call_context.now,
         call_context.schedule.now(call_context.now),
     );
-    let Ok(task) = taken else { return Err(error(500, "FAILOVER_FAILED", "The move cannot be taken")) };
+    let Ok(task) = taken else {
+        return Err(error(500, "FAILOVER_FAILED", "The move cannot be taken"));
+    };
     if call_context.config.robot.answers == RobotResponseMode::WhenRouted {
         return Ok(Reply::After(task.id));
     }
     let mut described = describe(block, call_context.world, call_context.config);
-    let server = to.and_then(|to| call_context.config.servers.iter().find(|server| server.name == to));
-    described["failover"]["active_server_ip"] = json!(server.and_then(|server| main_address(server, block)));
+    let server = to.and_then(|to| {
+        call_context
+            .config
+            .servers
+            .iter()
+            .find(|server| server.name == to)
+    });
+    described["failover"]["active_server_ip"] =
+        json!(server.and_then(|server| main_address(server, block)));
     Ok(Reply::Now(ApiResponse::json(StatusCode::OK, &described)))
 }
 
@@ -188,20 +224,35 @@ fn servers(config: &Config) -> Value {
 
 /// Counts a call against the hourly limit of its endpoint.
 fn rate(endpoint: &str, most: u32, call_context: &mut CallContext<'_>) -> Result<(), ApiResponse> {
-    let other = call_context.schedule.now(call_context.now).find_map(|fault| match fault {
-        ApiFault::RateLimit { most, per } => Some((*most, per.0)),
-        _ => None,
-    });
+    let other = call_context
+        .schedule
+        .now(call_context.now)
+        .find_map(|fault| match fault {
+            ApiFault::RateLimit { most, per } => Some((*most, per.0)),
+            _ => None,
+        });
     let (most, per) = other.unwrap_or((most, HOUR));
-    let counted = call_context.limits.count(endpoint, most, per, call_context.clock.uptime());
+    let counted = call_context
+        .limits
+        .count(endpoint, most, per, call_context.clock.uptime());
     call_context.limits.violations += u64::from(counted.is_err() && other.is_none());
     counted.map_err(|_| limited(most, per))
 }
 
 /// The server that a move names, by its main address.
-fn destination(block: AddressBlock, call: &ApiRequest, config: &Config) -> Result<ServerName, ApiResponse> {
+fn destination(
+    block: AddressBlock,
+    call: &ApiRequest,
+    config: &Config,
+) -> Result<ServerName, ApiResponse> {
     let invalid = |missing: &[&str], invalid: &[&str]| {
-        let list = |names: &[&str]| if names.is_empty() { Value::Null } else { json!(names) };
+        let list = |names: &[&str]| {
+            if names.is_empty() {
+                Value::Null
+            } else {
+                json!(names)
+            }
+        };
         let mut answer = error(400, "INVALID_INPUT", "invalid input");
         let error = json!({
             "status": 400,
@@ -223,20 +274,35 @@ fn destination(block: AddressBlock, call: &ApiRequest, config: &Config) -> Resul
     }
     let (_, given) = form.first().ok_or_else(|| invalid(&[name], &[]))?;
     let address: IpAddr = given.parse().map_err(|_| invalid(&[], &[name]))?;
-    let server = config.servers.iter().find(|server| main_address(server, block) == Some(address));
-    let server =
-        server.ok_or_else(|| error(404, "FAILOVER_NEW_SERVER_NOT_FOUND", "Destination server not found"))?;
+    let server = config
+        .servers
+        .iter()
+        .find(|server| main_address(server, block) == Some(address));
+    let server = server.ok_or_else(|| {
+        error(
+            404,
+            "FAILOVER_NEW_SERVER_NOT_FOUND",
+            "Destination server not found",
+        )
+    })?;
     Ok(server.name.clone())
 }
 
 /// Returns the address that identifies a server: its IPv4 address, or its subnet for an IPv6 block.
 fn main_address(server: &SimulatedServer, block: AddressBlock) -> Option<IpAddr> {
-    if block.base().is_ipv4() { server.ip.map(IpAddr::V4) } else { server.ipv6_net.map(IpAddr::V6) }
+    if block.base().is_ipv4() {
+        server.ip.map(IpAddr::V4)
+    } else {
+        server.ipv6_net.map(IpAddr::V6)
+    }
 }
 
 fn describe(block: AddressBlock, world: &ProviderState, config: &Config) -> Value {
     let server = |name: &ServerName| config.servers.iter().find(|server| server.name == *name);
-    let ordered_with = config.addresses.iter().find(|address| address.block == block);
+    let ordered_with = config
+        .addresses
+        .iter()
+        .find(|address| address.block == block);
     let ordered_with = ordered_with.and_then(|address| server(&address.routed_to));
     let active = world.routed_to(block).and_then(server);
     json!({ "failover": {
@@ -252,7 +318,10 @@ fn describe(block: AddressBlock, world: &ProviderState, config: &Config) -> Valu
 fn error(status: u16, code: &str, message: &str) -> ApiResponse {
     let body = json!({ "error": { "status": status, "code": code, "message": message } });
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    ApiResponse { error: Some(code.to_owned()), ..ApiResponse::json(status, &body) }
+    ApiResponse {
+        error: Some(code.to_owned()),
+        ..ApiResponse::json(status, &body)
+    }
 }
 
 /// Builds the rate-limit error. Robot reports the limit, but not the time to wait.

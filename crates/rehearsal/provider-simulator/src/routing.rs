@@ -19,7 +19,12 @@ const COMPLAINT_MAX: u64 = 300;
 
 /// Applies a routing order. This is a no-op for a server that has neither a next hop nor a command.
 pub(crate) async fn apply(order: &RouteOrder, config: &Config) -> Result<(), String> {
-    let server = |name| config.servers.iter().find(|server| Some(&server.name) == name);
+    let server = |name| {
+        config
+            .servers
+            .iter()
+            .find(|server| Some(&server.name) == name)
+    };
     match (server(order.to.as_ref()), server(order.from.as_ref())) {
         (Some(to), _) => route_to(order.block, to, config).await,
         (None, Some(from)) => unroute(order.block, from, config).await,
@@ -27,7 +32,11 @@ pub(crate) async fn apply(order: &RouteOrder, config: &Config) -> Result<(), Str
     }
 }
 
-async fn route_to(block: AddressBlock, server: &SimulatedServer, config: &Config) -> Result<(), String> {
+async fn route_to(
+    block: AddressBlock,
+    server: &SimulatedServer,
+    config: &Config,
+) -> Result<(), String> {
     if let Some(next_hop) = server.via {
         let (block, next_hop) = (block.to_string(), next_hop.to_string());
         let mut route = ip(config);
@@ -40,7 +49,11 @@ async fn route_to(block: AddressBlock, server: &SimulatedServer, config: &Config
     run_route_command(block, server, server.name.as_str()).await
 }
 
-async fn unroute(block: AddressBlock, before: &SimulatedServer, config: &Config) -> Result<(), String> {
+async fn unroute(
+    block: AddressBlock,
+    before: &SimulatedServer,
+    config: &Config,
+) -> Result<(), String> {
     if before.via.is_some() {
         return remove(block, config).await;
     }
@@ -66,20 +79,36 @@ async fn run_route_command(
     server: &SimulatedServer,
     routed_to: &str,
 ) -> Result<(), String> {
-    let Some((program, arguments)) = server.command.split_first() else { return Ok(()) };
+    let Some((program, arguments)) = server.command.split_first() else {
+        return Ok(());
+    };
     let mut command = Command::new(program);
-    command.args(arguments).env("ADDRESS", block.to_string()).env("SERVER", routed_to);
+    command
+        .args(arguments)
+        .env("ADDRESS", block.to_string())
+        .env("SERVER", routed_to);
     run(&mut command).await
 }
 
 async fn run(command: &mut Command) -> Result<(), String> {
-    let program = command.as_std().get_program().to_string_lossy().into_owned();
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+    let program = command
+        .as_std()
+        .get_program()
+        .to_string_lossy()
+        .into_owned();
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
     let ended = async {
         let mut child = command.spawn()?;
         let mut error_body = Vec::new();
         if let Some(stderr) = child.stderr.take() {
-            stderr.take(COMPLAINT_MAX).read_to_end(&mut error_body).await?;
+            stderr
+                .take(COMPLAINT_MAX)
+                .read_to_end(&mut error_body)
+                .await?;
         }
         Ok::<_, io::Error>((child.wait().await?, error_body))
     };
@@ -88,7 +117,9 @@ async fn run(command: &mut Command) -> Result<(), String> {
         Ok(Err(error)) => Err(format!("`{program}`: {error}")),
         Ok(Ok((status, _))) if status.success() => Ok(()),
         Ok(Ok((status, error_body))) => {
-            let error_body = String::from_utf8_lossy(&error_body).trim().replace('\n', "; ");
+            let error_body = String::from_utf8_lossy(&error_body)
+                .trim()
+                .replace('\n', "; ");
             Err(format!("`{program}` failed ({status}): {error_body}"))
         }
     }

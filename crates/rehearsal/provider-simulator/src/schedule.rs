@@ -57,20 +57,30 @@ impl Schedule {
         let from = now.after(fault.after.map_or(Duration::ZERO, |after| after.0));
         let until = fault.lasts.map(|lasts| from.after(lasts.0));
         self.numbers += 1;
-        self.noted.push(ScheduleEntry { number: self.numbers, fault, from, until });
+        self.noted.push(ScheduleEntry {
+            number: self.numbers,
+            fault,
+            from,
+            until,
+        });
         Some(self.numbers)
     }
 
     /// Clears one fault, or all. Returns the number of faults cleared.
     pub(crate) fn end(&mut self, number: Option<u64>) -> usize {
         let before = self.noted.len();
-        self.noted.retain(|noted| number.is_some_and(|number| number != noted.number));
+        self.noted
+            .retain(|noted| number.is_some_and(|number| number != noted.number));
         before - self.noted.len()
     }
 
     /// Returns the active faults, newest first.
     pub(crate) fn now(&self, now: ScaledInstant) -> impl Iterator<Item = &ApiFault> {
-        self.noted.iter().rev().filter(move |noted| noted.is_on(now)).map(|noted| &noted.fault.kind)
+        self.noted
+            .iter()
+            .rev()
+            .filter(move |noted| noted.is_on(now))
+            .map(|noted| &noted.fault.kind)
     }
 
     /// Drops expired faults, then removes and returns the one-shot faults that are due.
@@ -79,12 +89,18 @@ impl Schedule {
         let is_due = |noted: &mut ScheduleEntry| {
             noted.from <= now && matches!(noted.fault.kind, ApiFault::MoveByHand { .. })
         };
-        self.noted.extract_if(.., is_due).map(|noted| noted.fault.kind).collect()
+        self.noted
+            .extract_if(.., is_due)
+            .map(|noted| noted.fault.kind)
+            .collect()
     }
 
     /// Returns the next time at which a fault begins or ends.
     pub(crate) fn changes(&self, now: ScaledInstant) -> Option<ScaledInstant> {
-        let times = self.noted.iter().flat_map(|noted| [Some(noted.from), noted.until]);
+        let times = self
+            .noted
+            .iter()
+            .flat_map(|noted| [Some(noted.from), noted.until]);
         times.flatten().filter(|time| *time > now).min()
     }
 
@@ -93,7 +109,9 @@ impl Schedule {
         // Round up to whole seconds for display.
         let left = |until: ScaledInstant| {
             let left = now.until(until);
-            HumanDuration(Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() > 0)))
+            HumanDuration(Duration::from_secs(
+                left.as_secs() + u64::from(left.subsec_nanos() > 0),
+            ))
         };
         let view = |noted: &ScheduleEntry| ApiFaultView {
             number: noted.number,
@@ -101,7 +119,11 @@ impl Schedule {
             begins_in: (noted.from > now).then(|| left(noted.from)),
             ends_in: noted.until.map(left),
         };
-        self.noted.iter().filter(|noted| !noted.is_over(now)).map(view).collect()
+        self.noted
+            .iter()
+            .filter(|noted| !noted.is_over(now))
+            .map(view)
+            .collect()
     }
 }
 
@@ -121,7 +143,10 @@ mod tests {
     #[test]
     fn a_fault_begins_and_ends_on_schedule() {
         let mut schedule = Schedule::default();
-        assert_eq!(schedule.add(parse_fault("down after=5m for=10m"), at(0)), Some(1));
+        assert_eq!(
+            schedule.add(parse_fault("down after=5m for=10m"), at(0)),
+            Some(1)
+        );
         let is_down = |schedule: &Schedule, seconds| schedule.now(at(seconds)).next().is_some();
         assert!(!is_down(&schedule, 299) && is_down(&schedule, 300) && is_down(&schedule, 899));
         assert!(!is_down(&schedule, 900));
@@ -142,14 +167,27 @@ mod tests {
         for _ in 0..3 {
             schedule.add(parse_fault("down"), at(0));
         }
-        assert_eq!((schedule.end(Some(2)), schedule.end(Some(2)), schedule.end(None)), (1, 0, 2));
+        assert_eq!(
+            (
+                schedule.end(Some(2)),
+                schedule.end(Some(2)),
+                schedule.end(None)
+            ),
+            (1, 0, 2)
+        );
     }
 
     #[test]
     fn a_one_shot_fault_fires_once() {
         let mut schedule = Schedule::default();
-        schedule.add(parse_fault("move-by-hand address=198.51.100.7 after=1m"), at(0));
+        schedule.add(
+            parse_fault("move-by-hand address=198.51.100.7 after=1m"),
+            at(0),
+        );
         assert!(schedule.due(at(59)).is_empty());
-        assert_eq!((schedule.due(at(60)).len(), schedule.due(at(61)).len()), (1, 0));
+        assert_eq!(
+            (schedule.due(at(60)).len(), schedule.due(at(61)).len()),
+            (1, 0)
+        );
     }
 }

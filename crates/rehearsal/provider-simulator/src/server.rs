@@ -44,7 +44,9 @@ pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<S
     loop {
         while connections.try_join_next().is_some() {}
         // The semaphore is never closed, so acquiring cannot fail.
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+            return;
+        };
         match listener.accept().await {
             Ok((stream, from)) => {
                 let (tls, shared) = (tls.clone(), Arc::clone(&shared));
@@ -107,11 +109,17 @@ async fn handle_connection(
 }
 
 fn is_cut_off(state: &State, now: crate::clock::ScaledInstant, from: IpAddr) -> bool {
-    state.schedule.now(now).any(|fault| fault.cuts_off(from).is_some())
+    state
+        .schedule
+        .now(now)
+        .any(|fault| fault.cuts_off(from).is_some())
 }
 
 /// Keeps the client waiting while the fault that suppresses responses is active.
-async fn stall_while(shared: &SimulatorContext, is_so: impl Fn(&State, crate::clock::ScaledInstant) -> bool) {
+async fn stall_while(
+    shared: &SimulatorContext,
+    is_so: impl Fn(&State, crate::clock::ScaledInstant) -> bool,
+) {
     timeout(HELD_MAX, shared.wait_while(is_so)).await.ok();
 }
 
@@ -125,7 +133,9 @@ async fn handle_request(
         stall_while(shared, |state, now| is_cut_off(state, now, from)).await;
         return Err(NoResponse);
     }
-    let Some(call) = read_request(request, from).await else { return Err(NoResponse) };
+    let Some(call) = read_request(request, from).await else {
+        return Err(NoResponse);
+    };
     let injected_fault = shared.draw_call_fault(call.is_write());
     tokio::time::sleep(injected_fault.slowed).await;
     if injected_fault.is_ignored {
@@ -142,24 +152,47 @@ async fn handle_request(
         },
     };
     let query = query_id();
-    log(&call, &answer, &query, injected_fault.is_lost, began.elapsed());
+    log(
+        &call,
+        &answer,
+        &query,
+        injected_fault.is_lost,
+        began.elapsed(),
+    );
     if !answer.status.is_success() {
         shared.state().refused += 1;
     }
-    if injected_fault.is_lost { Err(NoResponse) } else { Ok(response(answer, &query)) }
+    if injected_fault.is_lost {
+        Err(NoResponse)
+    } else {
+        Ok(response(answer, &query))
+    }
 }
 
 /// Reads the whole request. Returns `None` if it is incomplete or too large.
 async fn read_request(request: Request<Incoming>, from: IpAddr) -> Option<ApiRequest> {
     let (head, body) = request.into_parts();
-    let body = timeout(READ_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await.ok()?.ok()?.to_bytes();
-    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let target = head.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
+    let body = timeout(READ_TIMEOUT, Limited::new(body, BODY_MAX).collect())
+        .await
+        .ok()?
+        .ok()?
+        .to_bytes();
+    let host = head
+        .headers
+        .get(HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
+    let target = head
+        .uri
+        .path_and_query()
+        .map_or("/", http::uri::PathAndQuery::as_str);
     let query = head.uri.query().unwrap_or_default();
     Some(ApiRequest {
         url: format!("https://{host}{target}"),
         path: head.uri.path().to_owned(),
-        query: form_urlencoded::parse(query.as_bytes()).into_owned().collect(),
+        query: form_urlencoded::parse(query.as_bytes())
+            .into_owned()
+            .collect(),
         method: head.method,
         headers: head.headers,
         body,
@@ -171,12 +204,18 @@ async fn read_request(request: Request<Incoming>, from: IpAddr) -> Option<ApiReq
 fn log(call: &ApiRequest, answer: &ApiResponse, query: &str, is_lost: bool, took: Duration) {
     let (client, method, path) = (call.from, &call.method, call.path.as_str());
     let (status, milliseconds) = (answer.status.as_u16(), took.as_millis());
-    let lost = if is_lost { "; the response is dropped by an injected fault" } else { "" };
+    let lost = if is_lost {
+        "; the response is dropped by an injected fault"
+    } else {
+        ""
+    };
     match &answer.error {
         Some(error) => {
             tracing::warn!(%client, %method, path, status, error, query, milliseconds, "call refused{lost}");
         }
-        None => tracing::info!(%client, %method, path, status, query, milliseconds, "call answered{lost}"),
+        None => {
+            tracing::info!(%client, %method, path, status, query, milliseconds, "call answered{lost}")
+        }
     }
 }
 
@@ -198,7 +237,9 @@ fn response(answer: ApiResponse, query: &str) -> Response<Full<Bytes>> {
 fn query_id() -> String {
     static CALLS: AtomicU64 = AtomicU64::new(1);
     let number = CALLS.fetch_add(1, Ordering::Relaxed);
-    let time =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
+    let time = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
     format!("SIM.ext-1.{time:x}.{}.{number:04x}", std::process::id())
 }

@@ -69,7 +69,12 @@ pub(crate) struct SimulatorContext {
 }
 
 impl SimulatorContext {
-    pub(crate) fn new(provider: SimulatedProvider, config: Config, clock: Clock, state: State) -> Self {
+    pub(crate) fn new(
+        provider: SimulatedProvider,
+        config: Config,
+        clock: Clock,
+        state: State,
+    ) -> Self {
         Self {
             provider,
             config,
@@ -103,7 +108,10 @@ impl SimulatorContext {
     /// Returns how the provider is unreachable for this client, or `None` if it is reachable.
     pub(crate) fn cuts_off(&self, client: IpAddr) -> Option<UnreachableMode> {
         let (state, now) = (self.state(), self.clock.now());
-        state.schedule.now(now).find_map(|fault| fault.cuts_off(client))
+        state
+            .schedule
+            .now(now)
+            .find_map(|fault| fault.cuts_off(client))
     }
 
     /// Waits until the condition is false.
@@ -121,18 +129,25 @@ impl SimulatorContext {
     pub(crate) fn draw_call_fault(&self, is_write: bool) -> CallFault {
         let (mut state, now) = (self.state(), self.clock.now());
         state.calls += 1;
-        let (state, mut lots) = (&*state, seeded_rng(self.config.seed, OF_CALLS + state.calls));
+        let (state, mut lots) = (
+            &*state,
+            seeded_rng(self.config.seed, OF_CALLS + state.calls),
+        );
         let mut injected_fault = CallFault::default();
         for fault in state.schedule.now(now) {
             if let Some(delay) = fault.slows(is_write) {
                 injected_fault.slowed += self.clock.real_duration(delay.draw(&mut lots));
             }
-            let hits = fault.chance(is_write).is_some_and(|percent| lots.u8(0..100) < percent.get());
+            let hits = fault
+                .chance(is_write)
+                .is_some_and(|percent| lots.u8(0..100) < percent.get());
             match fault {
                 ApiFault::Down {} => {
                     let text = "503 Service Unavailable";
-                    injected_fault.answer =
-                        Some(ApiResponse::html(http::StatusCode::SERVICE_UNAVAILABLE, text));
+                    injected_fault.answer = Some(ApiResponse::html(
+                        http::StatusCode::SERVICE_UNAVAILABLE,
+                        text,
+                    ));
                 }
                 ApiFault::Silence { .. } if hits => injected_fault.is_ignored = true,
                 ApiFault::LostAnswers { .. } if hits => injected_fault.is_lost = true,
@@ -149,9 +164,21 @@ impl SimulatorContext {
     pub(crate) fn answer(&self, call: &ApiRequest) -> Reply {
         let now = self.clock.now();
         let mut state = self.state();
-        let State { world, schedule, limits, simulated_api, .. } = &mut *state;
-        let mut call_context =
-            CallContext { config: &self.config, clock: &self.clock, now, world, schedule, limits };
+        let State {
+            world,
+            schedule,
+            limits,
+            simulated_api,
+            ..
+        } = &mut *state;
+        let mut call_context = CallContext {
+            config: &self.config,
+            clock: &self.clock,
+            now,
+            world,
+            schedule,
+            limits,
+        };
         let reply = match simulated_api {
             SimulatedApi::Ovh(access) => Reply::Now(ovh::answer(access, call, &mut call_context)),
             SimulatedApi::Robot(access) => robot::answer(access, call, &mut call_context),
@@ -163,8 +190,18 @@ impl SimulatorContext {
 
     /// Waits for a task to end and returns the response to the call that started it.
     pub(crate) async fn answer_after(&self, id: TaskId) -> ApiResponse {
-        let _cancels = self.config.robot.cancels_on_disconnect.then(|| CancelOnDrop(self, id));
-        self.wait_while(|state, _| state.world.task(id).is_some_and(|task| !task.status.is_final())).await;
+        let _cancels = self
+            .config
+            .robot
+            .cancels_on_disconnect
+            .then(|| CancelOnDrop(self, id));
+        self.wait_while(|state, _| {
+            state
+                .world
+                .task(id)
+                .is_some_and(|task| !task.status.is_final())
+        })
+        .await;
         let state = self.state();
         match state.world.task(id) {
             Some(task) => robot::answer_after(task, &state.world, &self.config),
@@ -178,7 +215,12 @@ struct CancelOnDrop<'a>(&'a SimulatorContext, TaskId);
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        if self.0.state().world.end(self.1, Status::Cancelled, self.0.clock.now()) {
+        if self
+            .0
+            .state()
+            .world
+            .end(self.1, Status::Cancelled, self.0.clock.now())
+        {
             self.0.changed();
         }
     }

@@ -2,7 +2,9 @@
 
 use crate::certificate::{ServerIdentity, SimulatorCertificateError};
 use crate::clock::Clock;
-use crate::config::{Config, ConsumerKey, ServiceAccount, SimulatorConfigError, least_actions, least_rules};
+use crate::config::{
+    Config, ConsumerKey, ServiceAccount, SimulatorConfigError, least_actions, least_rules,
+};
 use crate::control::{self, SimulatorRequest, SimulatorResponse};
 use crate::folder::{self, FolderError};
 use crate::introduction::introduction;
@@ -32,7 +34,10 @@ pub enum SimulatorStartError {
     Config(#[from] SimulatorConfigError),
     /// Binding the listening address failed.
     #[error("listen: {address}: {source}; choose a free address of this machine, or port 0")]
-    Listen { address: SocketAddr, source: io::Error },
+    Listen {
+        address: SocketAddr,
+        source: io::Error,
+    },
     /// The certificate cannot be generated or loaded.
     #[error(transparent)]
     Certificate(#[from] SimulatorCertificateError),
@@ -41,7 +46,11 @@ pub enum SimulatorStartError {
     Folder(#[from] FolderError),
     /// An address cannot be routed to its initial server.
     #[error("address {block}: cannot be routed to {server}: {why}")]
-    Route { block: crate::AddressBlock, server: crate::ServerName, why: String },
+    Route {
+        block: crate::AddressBlock,
+        server: crate::ServerName,
+        why: String,
+    },
     /// The system's random source failed.
     #[error("cannot generate credentials: {0}")]
     Randomness(#[from] getrandom::Error),
@@ -66,18 +75,26 @@ impl Simulator {
         config.check(provider)?;
         give_credentials(provider, &mut config)?;
         let listener = TcpListener::bind(config.listen).await;
-        let failed = |source| SimulatorStartError::Listen { address: config.listen, source };
+        let failed = |source| SimulatorStartError::Listen {
+            address: config.listen,
+            source,
+        };
         let listener = listener.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let identity = match &config.certificate {
             Some(files) => ServerIdentity::read(files)?,
             None => {
                 let own = ["localhost".to_owned(), address.ip().to_string()];
-                ServerIdentity::make(own.into_iter().chain(config.names.iter().cloned()).collect())?
+                ServerIdentity::make(
+                    own.into_iter()
+                        .chain(config.names.iter().cloned())
+                        .collect(),
+                )?
             }
         };
         let tls = TlsAcceptor::from(identity.server()?);
-        let control = directory.map(|directory| folder::prepare(directory, provider, &config, &identity));
+        let control =
+            directory.map(|directory| folder::prepare(directory, provider, &config, &identity));
         let control = control.transpose()?;
         route_all(&config).await?;
 
@@ -95,7 +112,12 @@ impl Simulator {
             tasks.spawn(control::serve(control, Arc::clone(&shared)));
         }
         tracing::info!(provider = provider.as_str(), %address, time_scale = %config.time_scale, seed = config.seed, "listening");
-        Ok(Self { shared, address, authority: identity.authority, tasks })
+        Ok(Self {
+            shared,
+            address,
+            authority: identity.authority,
+            tasks,
+        })
     }
 
     /// Returns the listening address.
@@ -132,13 +154,21 @@ impl Simulator {
     pub fn work(&self) -> Vec<(Instant, Option<Instant>)> {
         let (state, clock) = (self.shared.state(), &self.shared.clock);
         let truly = |moment| clock.instant(moment).into_std();
-        state.world.tasks().map(|task| (truly(task.made), task.over().map(truly))).collect()
+        state
+            .world
+            .tasks()
+            .map(|task| (truly(task.made), task.over().map(truly)))
+            .collect()
     }
 
     /// Returns the real time at which each failed move ended.
     pub fn failures(&self) -> Vec<Instant> {
         let (state, clock) = (self.shared.state(), &self.shared.clock);
-        state.world.tasks().filter_map(|task| Some(clock.instant(task.failed()?).into_std())).collect()
+        state
+            .world
+            .tasks()
+            .filter_map(|task| Some(clock.instant(task.failed()?).into_std()))
+            .collect()
     }
 
     /// Injects a fault. Returns a description of the result, or the reason for rejection.
@@ -175,8 +205,10 @@ impl Simulator {
         self.tasks.shutdown().await;
         let config = &self.shared.config;
         for address in self.view().addresses {
-            let server =
-                config.servers.iter().find(|server| Some(&server.name) == address.routed_to.as_ref());
+            let server = config
+                .servers
+                .iter()
+                .find(|server| Some(&server.name) == address.routed_to.as_ref());
             if server.is_some_and(|server| server.via.is_some())
                 && let Err(why) = routing::remove(address.block, config).await
             {
@@ -187,7 +219,10 @@ impl Simulator {
 }
 
 /// Generates credentials if none are configured.
-fn give_credentials(provider: SimulatedProvider, config: &mut Config) -> Result<(), getrandom::Error> {
+fn give_credentials(
+    provider: SimulatedProvider,
+    config: &mut Config,
+) -> Result<(), getrandom::Error> {
     match provider {
         SimulatedProvider::Ovh if config.ovh.keys.is_empty() && config.ovh.accounts.is_empty() => {
             config.ovh.keys.push(ConsumerKey {
@@ -217,11 +252,9 @@ async fn route_all(config: &Config) -> Result<(), SimulatorStartError> {
     for address in &config.addresses {
         let (block, server) = (address.block, address.routed_to.clone());
         let order = RouteOrder::at_start(block, server.clone());
-        routing::apply(&order, config).await.map_err(|why| SimulatorStartError::Route {
-            block,
-            server,
-            why,
-        })?;
+        routing::apply(&order, config)
+            .await
+            .map_err(|why| SimulatorStartError::Route { block, server, why })?;
     }
     Ok(())
 }
@@ -233,10 +266,13 @@ fn begin(provider: SimulatedProvider, config: &Config, clock: &Clock) -> State {
         schedule.add(fault.clone(), clock.now());
     }
     let simulated_api = match (provider, &config.robot.password) {
-        (SimulatedProvider::HetznerRobot, Some(password)) => {
-            SimulatedApi::Robot(robot::RobotAuthenticator::new(&config.robot.user, password.clone()))
-        }
-        _ => SimulatedApi::Ovh(ovh::OvhAuthenticator::new(&config.ovh.keys, &config.ovh.accounts)),
+        (SimulatedProvider::HetznerRobot, Some(password)) => SimulatedApi::Robot(
+            robot::RobotAuthenticator::new(&config.robot.user, password.clone()),
+        ),
+        _ => SimulatedApi::Ovh(ovh::OvhAuthenticator::new(
+            &config.ovh.keys,
+            &config.ovh.accounts,
+        )),
     };
     State {
         world: ProviderState::new(config.seed, config.tasks, &config.addresses),

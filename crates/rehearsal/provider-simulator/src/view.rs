@@ -82,7 +82,12 @@ pub(crate) fn view(shared: &SimulatorContext) -> View {
         provider: shared.provider,
         time_scale: shared.config.time_scale,
         addresses: state.world.blocks().map(address).collect(),
-        tasks: state.world.tasks().skip(count.saturating_sub(TASKS_MAX)).map(task).collect(),
+        tasks: state
+            .world
+            .tasks()
+            .skip(count.saturating_sub(TASKS_MAX))
+            .map(task)
+            .collect(),
         faults: state.schedule.view(now),
         calls: state.calls,
         refused: state.refused,

@@ -96,7 +96,8 @@ pub(crate) struct Task {
 impl Task {
     /// Returns the time at which the task ended without routing the address.
     pub(crate) fn failed(&self) -> Option<ScaledInstant> {
-        self.ended.filter(|_| matches!(self.final_outcome, TaskOutcome::Nothing(_)))
+        self.ended
+            .filter(|_| matches!(self.final_outcome, TaskOutcome::Nothing(_)))
     }
 
     /// Returns the time of the task's last effect. Routing may happen some time after "done".
@@ -129,7 +130,12 @@ pub(crate) struct RouteOrder {
 impl RouteOrder {
     /// Returns the order for an address's initial route.
     pub(crate) const fn at_start(block: AddressBlock, to: ServerName) -> Self {
-        Self { block, from: None, to: Some(to), task: None }
+        Self {
+            block,
+            from: None,
+            to: Some(to),
+            task: None,
+        }
     }
 }
 
@@ -191,7 +197,8 @@ impl ProviderState {
 
     /// Whether a task of this address is not finished.
     pub(crate) fn is_busy(&self, block: AddressBlock) -> bool {
-        self.place(block).is_some_and(|place| !place.tasks.is_empty())
+        self.place(block)
+            .is_some_and(|place| !place.tasks.is_empty())
     }
 
     pub(crate) fn task(&self, id: TaskId) -> Option<&Task> {
@@ -211,8 +218,11 @@ impl ProviderState {
         faults: impl Iterator<Item = &'a ApiFault>,
     ) -> Result<&Task, MoveRejection> {
         let number = self.next_task;
-        let place =
-            self.places.iter_mut().find(|place| place.block == block).ok_or(MoveRejection::NoAddress)?;
+        let place = self
+            .places
+            .iter_mut()
+            .find(|place| place.block == block)
+            .ok_or(MoveRejection::NoAddress)?;
         if place.tasks.len() >= WAITING_MAX {
             return Err(MoveRejection::Full);
         }
@@ -256,13 +266,23 @@ impl ProviderState {
 
     /// Ends an unfinished task; "done" routes the address first. Returns whether such a task existed.
     pub(crate) fn end(&mut self, id: TaskId, status: Status, now: ScaledInstant) -> bool {
-        let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.status.is_final()) else { return false };
+        let Some(task) = self
+            .tasks
+            .get_mut(&id)
+            .filter(|task| !task.status.is_final())
+        else {
+            return false;
+        };
         if status == Status::Done {
             task.final_outcome = TaskOutcome::Routed;
             task.status = Status::Doing;
             task.due = Some(now);
             // The task jumps ahead of older ones.
-            if let Some(place) = self.places.iter_mut().find(|place| place.block == task.block) {
+            if let Some(place) = self
+                .places
+                .iter_mut()
+                .find(|place| place.block == task.block)
+            {
                 place.tasks.retain(|other| *other != id);
                 place.tasks.push_front(id);
             }
@@ -277,10 +297,17 @@ impl ProviderState {
         if let Some(at) = self.unannounced.iter().position(|(due, ..)| *due <= now) {
             let (_, block, to) = self.unannounced.remove(at);
             let from = self.routed_to(block).cloned();
-            return EngineAction::Route(RouteOrder { block, from, to, task: None });
+            return EngineAction::Route(RouteOrder {
+                block,
+                from,
+                to,
+                task: None,
+            });
         }
         while let Some(id) = self.due(now) {
-            let Some(task) = self.tasks.get_mut(&id) else { break };
+            let Some(task) = self.tasks.get_mut(&id) else {
+                break;
+            };
             if task.status == Status::Todo {
                 let doing = task.takes.map(|takes| takes.mul_f64(1.0 - TODO_PART));
                 task.status = Status::Doing;
@@ -293,7 +320,12 @@ impl ProviderState {
                     task.due = None; // until `routed` reports the result
                     let (block, to) = (task.block, task.to.clone());
                     let from = self.routed_to(block).cloned();
-                    return EngineAction::Route(RouteOrder { block, from, to, task: Some(id) });
+                    return EngineAction::Route(RouteOrder {
+                        block,
+                        from,
+                        to,
+                        task: Some(id),
+                    });
                 }
                 TaskOutcome::Nothing(status) => {
                     let comment = (status != Status::Done).then(|| "Simulated fault".to_owned());
@@ -307,12 +339,23 @@ impl ProviderState {
             }
         }
         let dues = self.unannounced.iter().map(|(due, ..)| *due);
-        EngineAction::Wait(dues.chain(self.tasks.values().filter_map(|task| task.due)).min())
+        EngineAction::Wait(
+            dues.chain(self.tasks.values().filter_map(|task| task.due))
+                .min(),
+        )
     }
 
     /// Records the result of applying an order.
-    pub(crate) fn routed(&mut self, order: RouteOrder, outcome: Result<(), String>, now: ScaledInstant) {
-        let place = self.places.iter_mut().find(|place| place.block == order.block);
+    pub(crate) fn routed(
+        &mut self,
+        order: RouteOrder,
+        outcome: Result<(), String>,
+        now: ScaledInstant,
+    ) {
+        let place = self
+            .places
+            .iter_mut()
+            .find(|place| place.block == order.block);
         if let (Ok(()), Some(place)) = (&outcome, place) {
             place.routed_to = order.to;
         }
@@ -326,21 +369,35 @@ impl ProviderState {
 
     /// The task that is due first.
     fn due(&self, now: ScaledInstant) -> Option<TaskId> {
-        let due = self.tasks.values().filter_map(|task| Some((task.due.filter(|due| *due <= now)?, task.id)));
+        let due = self
+            .tasks
+            .values()
+            .filter_map(|task| Some((task.due.filter(|due| *due <= now)?, task.id)));
         due.min().map(|(_, id)| id)
     }
 
     fn finish(&mut self, id: TaskId, status: Status, comment: Option<String>, now: ScaledInstant) {
         // It may have been ended by hand while its address was being routed.
-        let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.status.is_final()) else { return };
+        let Some(task) = self
+            .tasks
+            .get_mut(&id)
+            .filter(|task| !task.status.is_final())
+        else {
+            return;
+        };
         (task.status, task.comment, task.due) = (status, comment, None);
         (task.updated, task.ended) = (Some(now), Some(now));
         let block = task.block;
         tracing::info!(task = id.0, address = %block, status = status.as_str(), "task ended");
         if let Some(place) = self.places.iter_mut().find(|place| place.block == block) {
             place.tasks.retain(|other| *other != id);
-            let next = place.tasks.front().and_then(|next| self.tasks.get_mut(next));
-            if let Some(next) = next.filter(|next| next.due.is_none() && next.status == Status::Todo) {
+            let next = place
+                .tasks
+                .front()
+                .and_then(|next| self.tasks.get_mut(next));
+            if let Some(next) =
+                next.filter(|next| next.due.is_none() && next.status == Status::Todo)
+            {
                 next.due = Some(turn(next, now));
             }
         }
@@ -378,7 +435,11 @@ fn draw_outcome<'a>(
     for fault in faults {
         match fault {
             ApiFault::TaskTimes { takes: other } => takes = *other,
-            ApiFault::TaskEnds { how, percent, delay } if ending.is_none() => {
+            ApiFault::TaskEnds {
+                how,
+                percent,
+                delay,
+            } if ending.is_none() => {
                 if lot < percent.get() {
                     ending = Some((*how, *delay));
                 } else {
@@ -389,18 +450,23 @@ fn draw_outcome<'a>(
         }
     }
     let takes = takes.draw(lots);
-    let Some((how, delay)) = ending else { return (Some(takes), TaskOutcome::Routed) };
+    let Some((how, delay)) = ending else {
+        return (Some(takes), TaskOutcome::Routed);
+    };
     let mut later = || delay.unwrap_or(LATE).draw(lots);
     match how {
-        TaskFailureMode::CustomerError => (Some(takes), TaskOutcome::Nothing(Status::CustomerError)),
+        TaskFailureMode::CustomerError => {
+            (Some(takes), TaskOutcome::Nothing(Status::CustomerError))
+        }
         TaskFailureMode::OvhError => (Some(takes), TaskOutcome::Nothing(Status::OvhError)),
         TaskFailureMode::Cancelled => (Some(takes), TaskOutcome::Nothing(Status::Cancelled)),
         TaskFailureMode::NotRouted => (Some(takes), TaskOutcome::Nothing(Status::Done)),
         TaskFailureMode::Late => (Some(takes + later()), TaskOutcome::Routed),
         TaskFailureMode::RoutedLater => (Some(takes), TaskOutcome::RoutedAfter(later())),
-        TaskFailureMode::Stuck => {
-            (delay.map(|delay| delay.draw(lots)), TaskOutcome::Nothing(Status::Cancelled))
-        }
+        TaskFailureMode::Stuck => (
+            delay.map(|delay| delay.draw(lots)),
+            TaskOutcome::Nothing(Status::Cancelled),
+        ),
     }
 }
 

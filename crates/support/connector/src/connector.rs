@@ -78,13 +78,19 @@ pub struct Connector {
 impl Connector {
     /// Creates a connector that translates addresses with `dial`.
     pub fn new(dial: DialMap) -> Self {
-        Self { dial, ..Self::default() }
+        Self {
+            dial,
+            ..Self::default()
+        }
     }
 
     /// A connector for external services. It keeps using their last known addresses even if the resolver
     /// reports that the name does not exist, because an outage may have broken the resolver.
     pub fn persistent() -> Self {
-        Self { retention: Retention::Unlimited, ..Self::default() }
+        Self {
+            retention: Retention::Unlimited,
+            ..Self::default()
+        }
     }
 
     /// Opens a plain TCP connection. `host` is a name or an address without brackets.
@@ -94,13 +100,25 @@ impl Connector {
         port: u16,
         timeout: Duration,
     ) -> Result<Stream, ConnectError> {
-        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Ok(self.connect(&ConnectTarget::cleartext(address), Purpose::Requests, timeout).await?.0)
+        let address = if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        };
+        Ok(self
+            .connect(
+                &ConnectTarget::cleartext(address),
+                Purpose::Requests,
+                timeout,
+            )
+            .await?
+            .0)
     }
 
     /// Whether the target is configured for h2c and is not known to lack HTTP/2.
     pub fn may_speak_http2(&self, target: &ConnectTarget) -> bool {
-        target.protocol == UpstreamProtocol::H2c && self.discovered.known(&target.address) != Some(false)
+        target.protocol == UpstreamProtocol::H2c
+            && self.discovered.known(&target.address) != Some(false)
     }
 
     /// Looks up the name of a target again in the background, and invalidates its cached HTTP/2 support.
@@ -134,20 +152,33 @@ impl Connector {
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
         let deadline = Instant::now() + timeout;
-        let mut opener = SocketOpener { dial: &self.dial, target, addresses: Vec::new(), client };
+        let mut opener = SocketOpener {
+            dial: &self.dial,
+            target,
+            addresses: Vec::new(),
+            client,
+        };
         if unix_socket(&target.address).is_none() {
-            let addresses = DnsCache::shared().resolve(&target.address, self.retention, timeout).await;
-            opener.addresses =
-                addresses.map_err(|why| ConnectError::Unresolved { host: target.host().to_owned(), why })?;
+            let addresses = DnsCache::shared()
+                .resolve(&target.address, self.retention, timeout)
+                .await;
+            opener.addresses = addresses.map_err(|why| ConnectError::Unresolved {
+                host: target.host().to_owned(),
+                why,
+            })?;
         }
         let connected = match timeout_at(deadline, opener.open(timeout)).await {
             Ok(Ok(stream)) => {
                 let handshake = self.handshake(stream, target, &opener, purpose, timeout);
-                timeout_at(deadline, handshake).await.unwrap_or(Err(ConnectError::HandshakeTimeout(timeout)))
+                timeout_at(deadline, handshake)
+                    .await
+                    .unwrap_or(Err(ConnectError::HandshakeTimeout(timeout)))
             }
             Ok(Err(error)) => Err(error),
             // Only a listener with a full queue makes a Unix socket wait.
-            Err(_) if unix_socket(&target.address).is_some() => Err(ConnectError::HandshakeTimeout(timeout)),
+            Err(_) if unix_socket(&target.address).is_some() => {
+                Err(ConnectError::HandshakeTimeout(timeout))
+            }
             Err(_) => Err(ConnectError::Late(timeout)),
         };
         if connected.is_err() {
@@ -166,7 +197,9 @@ impl Connector {
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
         match target.protocol {
-            UpstreamProtocol::Http | UpstreamProtocol::Tcp => Ok((Stream::Left(stream), HttpVersion::Http1)),
+            UpstreamProtocol::Http | UpstreamProtocol::Tcp => {
+                Ok((Stream::Left(stream), HttpVersion::Http1))
+            }
             UpstreamProtocol::Https => {
                 let (config, name) = self.trust.of(target).map_err(ConnectError::Tls)?;
                 let shaken = TlsConnector::from(config).connect(name, stream).await;
@@ -204,7 +237,10 @@ impl Connector {
         }
         // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
         let stream = opener.open(timeout).await?;
-        Ok((Stream::Left(stream), http_version(probe_result == Some(true))))
+        Ok((
+            Stream::Left(stream),
+            http_version(probe_result == Some(true)),
+        ))
     }
 }
 
@@ -232,7 +268,9 @@ impl SocketOpener<'_> {
             }
         };
         if let Some(version) = self.target.proxy_protocol {
-            socket.write_all(&proxy_header::encode(version, self.client)?).await?;
+            socket
+                .write_all(&proxy_header::encode(version, self.client)?)
+                .await?;
         }
         Ok(socket)
     }
@@ -251,7 +289,11 @@ async fn connect_unix(path: impl AsRef<std::path::Path>) -> io::Result<UnixStrea
 }
 
 const fn http_version(http2: bool) -> HttpVersion {
-    if http2 { HttpVersion::Http2 } else { HttpVersion::Http1 }
+    if http2 {
+        HttpVersion::Http2
+    } else {
+        HttpVersion::Http1
+    }
 }
 
 /// Races the addresses with staggered starts, so that each gets an attempt before the caller's `timeout`.
@@ -265,7 +307,11 @@ async fn race_addresses(
     let mut error = ConnectError::Late(timeout);
     let (mut waiting, mut attempts) = (addresses.iter(), FuturesUnordered::new());
     loop {
-        attempts.extend(waiting.next().map(|address| crate::shortage::connect(dial.resolve(*address))));
+        attempts.extend(
+            waiting
+                .next()
+                .map(|address| crate::shortage::connect(dial.resolve(*address))),
+        );
         tokio::select! {
             biased;
             result = attempts.next() => match result {
@@ -297,7 +343,8 @@ mod tests {
 
     /// Starts a server with a certificate for this name. Returns its address and the certificate as PEM.
     async fn tls_server(name: &str) -> (String, String) {
-        let CertifiedKey { cert, signing_key } = generate_simple_self_signed([name.to_owned()]).unwrap();
+        let CertifiedKey { cert, signing_key } =
+            generate_simple_self_signed([name.to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
         let provider = Arc::new(crate::crypto_provider());
         let config = ServerConfig::builder_with_provider(provider)
@@ -322,7 +369,11 @@ mod tests {
     }
 
     fn https(address: &str, tls: UpstreamTlsSpec) -> ConnectTarget {
-        ConnectTarget { protocol: UpstreamProtocol::Https, tls, ..ConnectTarget::cleartext(address) }
+        ConnectTarget {
+            protocol: UpstreamProtocol::Https,
+            tls,
+            ..ConnectTarget::cleartext(address)
+        }
     }
 
     #[tokio::test]
@@ -337,14 +388,32 @@ mod tests {
             ca_file: Some(path.clone()),
             ..UpstreamTlsSpec::default()
         };
-        let other_name = UpstreamTlsSpec { name: Some("other.internal".to_owned()), ..trusting.clone() };
-        let by_address = UpstreamTlsSpec { name: None, ..trusting.clone() };
-        let anybody = UpstreamTlsSpec { verify: false, ..UpstreamTlsSpec::default() };
-        let no_file = UpstreamTlsSpec { ca_file: Some("/none.pem".into()), ..trusting.clone() };
-        for (tls, works) in
-            [(trusting, true), (other_name, false), (by_address, false), (anybody, true), (no_file, false)]
-        {
-            let connected = connector.connect(&https(&address, tls.clone()), Purpose::Requests, SOON).await;
+        let other_name = UpstreamTlsSpec {
+            name: Some("other.internal".to_owned()),
+            ..trusting.clone()
+        };
+        let by_address = UpstreamTlsSpec {
+            name: None,
+            ..trusting.clone()
+        };
+        let anybody = UpstreamTlsSpec {
+            verify: false,
+            ..UpstreamTlsSpec::default()
+        };
+        let no_file = UpstreamTlsSpec {
+            ca_file: Some("/none.pem".into()),
+            ..trusting.clone()
+        };
+        for (tls, works) in [
+            (trusting, true),
+            (other_name, false),
+            (by_address, false),
+            (anybody, true),
+            (no_file, false),
+        ] {
+            let connected = connector
+                .connect(&https(&address, tls.clone()), Purpose::Requests, SOON)
+                .await;
             match connected {
                 Ok((mut stream, HttpVersion::Http1)) => {
                     assert!(works, "{tls:?}");
@@ -377,14 +446,23 @@ mod tests {
                 });
             }
         });
-        let target = ConnectTarget { protocol: UpstreamProtocol::H2c, ..ConnectTarget::cleartext(&*address) };
+        let target = ConnectTarget {
+            protocol: UpstreamProtocol::H2c,
+            ..ConnectTarget::cleartext(&*address)
+        };
         let connector = Connector::default();
         for _ in 0..3 {
-            let (_, spoken) = connector.connect(&target, Purpose::Requests, SOON).await.unwrap();
+            let (_, spoken) = connector
+                .connect(&target, Purpose::Requests, SOON)
+                .await
+                .unwrap();
             assert_eq!(spoken, HttpVersion::Http1);
         }
         assert_eq!(probes.load(Ordering::Relaxed), 1);
-        let (_, spoken) = connector.connect(&target, Purpose::Upgrade, SOON).await.unwrap();
+        let (_, spoken) = connector
+            .connect(&target, Purpose::Upgrade, SOON)
+            .await
+            .unwrap();
         assert_eq!(spoken, HttpVersion::Http1);
     }
 
@@ -393,9 +471,13 @@ mod tests {
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = closed.local_addr().unwrap().to_string();
-        let connected =
-            Connector::default().connect(&ConnectTarget::cleartext(address), Purpose::Requests, SOON).await;
-        assert!(matches!(connected, Err(ConnectError::Refused(_))), "{connected:?}");
+        let connected = Connector::default()
+            .connect(&ConnectTarget::cleartext(address), Purpose::Requests, SOON)
+            .await;
+        assert!(
+            matches!(connected, Err(ConnectError::Refused(_))),
+            "{connected:?}"
+        );
     }
 
     #[tokio::test]
@@ -406,9 +488,13 @@ mod tests {
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let bad = closed.local_addr().unwrap();
-        let stream = race_addresses(&DialMap::default(), &[bad, good], SOON).await.unwrap();
+        let stream = race_addresses(&DialMap::default(), &[bad, good], SOON)
+            .await
+            .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
-        let error = race_addresses(&DialMap::default(), &[bad, bad], SOON).await.unwrap_err();
+        let error = race_addresses(&DialMap::default(), &[bad, bad], SOON)
+            .await
+            .unwrap_err();
         assert!(matches!(error, ConnectError::Refused(_)), "{error}");
     }
 
@@ -419,9 +505,15 @@ mod tests {
         // A listener whose queue is full answers no more connection attempts.
         let silent = socket_with_full_queue();
         let begun = Instant::now();
-        let stream = race_addresses(&DialMap::default(), &[silent.address, good], SOON).await.unwrap();
+        let stream = race_addresses(&DialMap::default(), &[silent.address, good], SOON)
+            .await
+            .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
-        assert!(begun.elapsed() >= ATTEMPT_DELAY, "the first one answered: {:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() >= ATTEMPT_DELAY,
+            "the first one answered: {:?}",
+            begun.elapsed()
+        );
     }
 
     struct UnresponsiveListener {
@@ -437,10 +529,16 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut waiting = Vec::new();
         // Keep each accepted attempt open. The first failure shows that the queue is full.
-        while let Ok(stream) = std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300)) {
+        while let Ok(stream) =
+            std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300))
+        {
             waiting.push(stream);
             assert!(waiting.len() < 64, "the queue is never full");
         }
-        UnresponsiveListener { address, _listener: listener, _waiting: waiting }
+        UnresponsiveListener {
+            address,
+            _listener: listener,
+            _waiting: waiting,
+        }
     }
 }

@@ -81,11 +81,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_settings_are_http_2() {
-        assert_eq!(answered(b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64").await, Some(true));
-        assert_eq!(answered(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await, Some(false));
+        assert_eq!(
+            answered(b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64").await,
+            Some(true)
+        );
+        assert_eq!(
+            answered(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await,
+            Some(false)
+        );
         assert_eq!(answered(b"").await, Some(false), "it hung up");
         assert_eq!(answered(b"short").await, None, "and then nothing");
-        assert_eq!(answered(b"\0\0\x08\x06\0\0\0\0\0________").await, Some(false), "a ping");
+        assert_eq!(
+            answered(b"\0\0\x08\x06\0\0\0\0\0________").await,
+            Some(false),
+            "a ping"
+        );
     }
 
     #[test]

@@ -105,7 +105,9 @@ struct HostEntry {
 impl HostEntry {
     fn usable(&self, retention: Retention, now: Instant) -> Option<Arc<[SocketAddr]>> {
         let is_expired = self.missing_since.is_some_and(|since| now >= since + KEPT);
-        self.addresses.clone().filter(|_| retention == Retention::Unlimited || !is_expired)
+        self.addresses
+            .clone()
+            .filter(|_| retention == Retention::Unlimited || !is_expired)
     }
 
     fn is_due(&self, interval: Duration, now: Instant) -> bool {
@@ -115,19 +117,29 @@ impl HostEntry {
     /// Stores the result of the lookup, and passes it to the waiting callers. Returns whether success has changed.
     fn complete(&mut self, found: io::Result<Vec<SocketAddr>>, now: Instant) -> bool {
         let found = found.and_then(|found| {
-            if found.is_empty() { Err(io::Error::other("it has no address")) } else { Ok(found) }
+            if found.is_empty() {
+                Err(io::Error::other("it has no address"))
+            } else {
+                Ok(found)
+            }
         });
         let result: LookupResult = match found {
             Ok(found) => {
                 self.missing_since = None;
-                Ok(Arc::clone(self.addresses.insert(interleave_families(found).into())))
+                Ok(Arc::clone(
+                    self.addresses.insert(interleave_families(found).into()),
+                ))
             }
             Err(error) => {
                 // If `nsswitch.conf` has a source after `dns`, that source's "not known" hides a silent server.
-                let is_late =
-                    self.lookup.as_ref().is_some_and(|(began, _)| now >= *began + RESOLVER_TIMEOUT_MIN);
-                self.missing_since =
-                    self.missing_since.or(Some(now)).filter(|_| !is_late && !is_temporary(&error));
+                let is_late = self
+                    .lookup
+                    .as_ref()
+                    .is_some_and(|(began, _)| now >= *began + RESOLVER_TIMEOUT_MIN);
+                self.missing_since = self
+                    .missing_since
+                    .or(Some(now))
+                    .filter(|_| !is_late && !is_temporary(&error));
                 Err(error.to_string())
             }
         };
@@ -142,7 +154,11 @@ impl HostEntry {
 
 impl DnsCache {
     fn new(resolver: HostResolver, clock: Clock) -> Arc<Self> {
-        Arc::new(Self { resolver, clock, state: Mutex::default() })
+        Arc::new(Self {
+            resolver,
+            clock,
+            state: Mutex::default(),
+        })
     }
 
     /// Returns the cache of this process.
@@ -162,7 +178,10 @@ impl DnsCache {
         let (host, port) = host_and_port(name)?;
         let (known, pending, wait) = {
             let (mut state, now) = (self.state(), (self.clock)());
-            let known = state.hosts.get(host).and_then(|entry| entry.usable(retention, now));
+            let known = state
+                .hosts
+                .get(host)
+                .and_then(|entry| entry.usable(retention, now));
             let interval = if known.is_some() { FRESH } else { RETRY_AFTER };
             let entry = self.start_if_due(&mut state, host, interval, now);
             let wait = match (&known, &entry.lookup) {
@@ -185,7 +204,10 @@ impl DnsCache {
             (Some(Err(error)), _) | (None, Err(Some(error))) => return Err(error),
             (None, Err(None)) => return Err(format!("no response from DNS within {timeout:?}")),
         };
-        Ok(with_port(&addresses[..addresses.len().min(ADDRESSES_MAX)], port))
+        Ok(with_port(
+            &addresses[..addresses.len().min(ADDRESSES_MAX)],
+            port,
+        ))
     }
 
     async fn look_up(self: &Arc<Self>, name: &str) -> Result<Vec<SocketAddr>, String> {
@@ -221,7 +243,9 @@ impl DnsCache {
         // Only a map that is about to grow is searched, so the cost for each host is constant.
         let is_full = state.hosts.len() >= HOSTS_KEPT.max(state.hosts.capacity());
         if is_full && !state.hosts.contains_key(host) {
-            state.hosts.retain(|_, entry| entry.lookup.is_some() || !entry.is_due(KEPT, now));
+            state
+                .hosts
+                .retain(|_, entry| entry.lookup.is_some() || !entry.is_due(KEPT, now));
         }
         let entry = state.hosts.entry(host.to_owned()).or_default();
         if entry.lookup.is_some() || !entry.is_due(interval, now) {
@@ -231,7 +255,10 @@ impl DnsCache {
         let queue = &mut state.queues[index];
         if queue.threads < THREADS_MAX {
             let cache = Arc::clone(self);
-            match std::thread::Builder::new().name("dns".to_owned()).spawn(move || cache.run_queue(index)) {
+            match std::thread::Builder::new()
+                .name("dns".to_owned())
+                .spawn(move || cache.run_queue(index))
+            {
                 Ok(_) => queue.threads += 1,
                 Err(error) if queue.threads == 0 => {
                     entry.complete(Err(error), now);
@@ -250,12 +277,19 @@ impl DnsCache {
         while let Some(host) = self.next_host(index) {
             let found = (self.resolver)(&host);
             let error = found.as_ref().err().map(ToString::to_string);
-            let has_changed =
-                self.state().hosts.get_mut(&host).is_some_and(|entry| entry.complete(found, (self.clock)()));
+            let has_changed = self
+                .state()
+                .hosts
+                .get_mut(&host)
+                .is_some_and(|entry| entry.complete(found, (self.clock)()));
             match error {
                 _ if !has_changed => {}
                 Some(error) => {
-                    tracing::warn!(host, error, "DNS lookup failed; any known addresses stay in use");
+                    tracing::warn!(
+                        host,
+                        error,
+                        "DNS lookup failed; any known addresses stay in use"
+                    );
                 }
                 None => tracing::info!(host, "DNS lookup works again"),
             }
@@ -275,7 +309,11 @@ impl DnsCache {
 }
 
 async fn result_of(mut pending: PendingLookup) -> LookupResult {
-    let result = pending.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+    let result = pending
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|result| result.clone());
     result.unwrap_or_else(|| Err("the lookup was abandoned".to_owned()))
 }
 
@@ -283,11 +321,15 @@ async fn result_of(mut pending: PendingLookup) -> LookupResult {
 /// the text of glibc or musl.
 fn is_temporary(error: &io::Error) -> bool {
     let text = error.to_string();
-    error.raw_os_error().is_some() || text.contains("Temporary failure") || text.contains("Try again")
+    error.raw_os_error().is_some()
+        || text.contains("Temporary failure")
+        || text.contains("Try again")
 }
 
 fn host_and_port(name: &str) -> Result<(&str, u16), String> {
-    let parts = name.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let parts = name
+        .rsplit_once(':')
+        .and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.ok_or_else(|| "the address has no valid port".to_owned())?;
     Ok((host.trim_matches(['[', ']']), port))
 }
@@ -304,8 +346,9 @@ fn with_port(addresses: &[SocketAddr], port: u16) -> Vec<SocketAddr> {
 /// the system prefers.
 fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
-    let (preferred, others): (Vec<_>, Vec<_>) =
-        addresses.into_iter().partition(|address| address.is_ipv6() == first);
+    let (preferred, others): (Vec<_>, Vec<_>) = addresses
+        .into_iter()
+        .partition(|address| address.is_ipv6() == first);
     let (mut preferred, mut others) = (preferred.into_iter(), others.into_iter());
     let mut all = Vec::new();
     loop {

@@ -18,7 +18,9 @@ pub fn pem_problem(error: &Error) -> String {
         Error::MissingSectionEnd { .. } => {
             "a PEM section has no end; are its line breaks missing?".to_owned()
         }
-        Error::IllegalSectionStart { .. } => "a PEM section begins with a malformed line".to_owned(),
+        Error::IllegalSectionStart { .. } => {
+            "a PEM section begins with a malformed line".to_owned()
+        }
         Error::Base64Decode(_) => "the text between BEGIN and END is not base64".to_owned(),
         other => other.to_string(),
     }
@@ -31,9 +33,11 @@ pub fn key_problem(pem: &[u8], error: &Error) -> String {
         .lines()
         .any(|line| line.contains(" ENCRYPTED ") || line.contains(",ENCRYPTED"))
     {
-        "the private key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`".to_owned()
+        "the private key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`"
+            .to_owned()
     } else if matches!(error, Error::NoItemsFound) {
-        "there is no private key in this file; name a PEM file with a `PRIVATE KEY` section".to_owned()
+        "there is no private key in this file; name a PEM file with a `PRIVATE KEY` section"
+            .to_owned()
     } else {
         format!("the private key cannot be read: {}", pem_problem(error))
     }
@@ -48,13 +52,24 @@ mod tests {
 
     #[test]
     fn errors_do_not_reveal_a_key_without_line_endings() {
-        let pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
+        let pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         let secret = pem.lines().nth(1).unwrap().to_owned();
-        for damaged in [pem.replace('\n', ""), pem.replace('\n', "\\n"), pem.replace("-----END", "----END")] {
+        for damaged in [
+            pem.replace('\n', ""),
+            pem.replace('\n', "\\n"),
+            pem.replace("-----END", "----END"),
+        ] {
             let error = PrivateKeyDer::from_pem_slice(damaged.as_bytes()).unwrap_err();
             let problem = pem_problem(&error);
             assert!(!problem.contains(&secret), "{problem}");
-            let bytes = secret.bytes().take(8).map(|byte| byte.to_string()).collect::<Vec<_>>().join(", ");
+            let bytes = secret
+                .bytes()
+                .take(8)
+                .map(|byte| byte.to_string())
+                .collect::<Vec<_>>()
+                .join(", ");
             assert!(!problem.contains(&bytes), "{problem}");
         }
     }

@@ -17,8 +17,8 @@ pub struct ClientEndpoints {
 impl ClientEndpoints {
     /// Returns both ends in one address family, as the header requires.
     fn in_one_family(self) -> (SocketAddr, SocketAddr) {
-        let is_mixed =
-            self.source.ip().to_canonical().is_ipv4() != self.destination.ip().to_canonical().is_ipv4();
+        let is_mixed = self.source.ip().to_canonical().is_ipv4()
+            != self.destination.ip().to_canonical().is_ipv4();
         let convert = |end: SocketAddr| match end.ip().to_canonical() {
             IpAddr::V4(ip) if is_mixed => SocketAddr::new(ip.to_ipv6_mapped().into(), end.port()),
             ip => SocketAddr::new(ip, end.port()),
@@ -28,16 +28,24 @@ impl ClientEndpoints {
 }
 
 /// Encodes the header. A connection without a client is the node's own, such as a probe.
-pub(crate) fn encode(version: ProxyProtocol, client: Option<ClientEndpoints>) -> io::Result<Vec<u8>> {
+pub(crate) fn encode(
+    version: ProxyProtocol,
+    client: Option<ClientEndpoints>,
+) -> io::Result<Vec<u8>> {
     match (version, client.map(ClientEndpoints::in_one_family)) {
-        (ProxyProtocol::V1, ends) => {
-            Ok(ends.map_or(v1::Addresses::Unknown, Into::into).to_string().into_bytes())
+        (ProxyProtocol::V1, ends) => Ok(ends
+            .map_or(v1::Addresses::Unknown, Into::into)
+            .to_string()
+            .into_bytes()),
+        (ProxyProtocol::V2, Some(ends)) => v2::Builder::with_addresses(
+            v2::Version::Two | v2::Command::Proxy,
+            v2::Protocol::Stream,
+            ends,
+        )
+        .build(),
+        (ProxyProtocol::V2, None) => {
+            v2::Builder::new(v2::Version::Two | v2::Command::Local, 0).build()
         }
-        (ProxyProtocol::V2, Some(ends)) => {
-            v2::Builder::with_addresses(v2::Version::Two | v2::Command::Proxy, v2::Protocol::Stream, ends)
-                .build()
-        }
-        (ProxyProtocol::V2, None) => v2::Builder::new(v2::Version::Two | v2::Command::Local, 0).build(),
     }
 }
 
@@ -55,7 +63,11 @@ mod tests {
         };
         for (version, client, wanted) in [
             (ProxyProtocol::V1, None, &b"PROXY UNKNOWN\r\n"[..]),
-            (ProxyProtocol::V1, ends("[fd00::1]:1"), b"PROXY TCP6 fd00::1 ::ffff:10.0.0.2 1 2\r\n"),
+            (
+                ProxyProtocol::V1,
+                ends("[fd00::1]:1"),
+                b"PROXY TCP6 fd00::1 ::ffff:10.0.0.2 1 2\r\n",
+            ),
             (ProxyProtocol::V2, None, b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"),
             (
                 ProxyProtocol::V2,

@@ -37,7 +37,10 @@ pub async fn start_tls(
     config: Arc<ClientConfig>,
 ) -> Result<Box<dyn Io>, RequestError> {
     let name = ServerName::try_from(host.to_owned())?;
-    let stream = TlsConnector::from(config).connect(name, stream).await.map_err(RequestError::Tls)?;
+    let stream = TlsConnector::from(config)
+        .connect(name, stream)
+        .await
+        .map_err(RequestError::Tls)?;
     Ok(Box::new(stream))
 }
 
@@ -69,7 +72,10 @@ pub async fn fetch(
 ) -> Result<Response<Bytes>, RequestError> {
     send_request(stream, request, |response| async {
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, bytes_max).collect().await.map_err(RequestError::Body)?;
+        let body = Limited::new(body, bytes_max)
+            .collect()
+            .await
+            .map_err(RequestError::Body)?;
         Ok(Response::from_parts(head, body.to_bytes()))
     })
     .await

@@ -23,7 +23,9 @@ pub enum LocalShortage {
 impl ConnectError {
     /// Returns the resource whose lack made the attempt fail, if no packet was sent.
     pub fn shortage(&self) -> Option<LocalShortage> {
-        let Self::Refused(error) = self else { return None };
+        let Self::Refused(error) = self else {
+            return None;
+        };
         match (error.kind(), error.raw_os_error()) {
             (ErrorKind::AddrNotAvailable, _) => Some(LocalShortage::Ports),
             (_, Some(ENFILE | EMFILE)) => Some(LocalShortage::Descriptors),
@@ -36,15 +38,22 @@ impl ConnectError {
 ///
 /// Linux also returns that error if the host has no source address for the target, as without IPv6.
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    TcpStream::connect(address).await.map_err(|error| match error.kind() {
-        ErrorKind::AddrNotAvailable if lacks_source_address(address) => ErrorKind::NetworkUnreachable.into(),
-        _ => error,
-    })
+    TcpStream::connect(address)
+        .await
+        .map_err(|error| match error.kind() {
+            ErrorKind::AddrNotAvailable if lacks_source_address(address) => {
+                ErrorKind::NetworkUnreachable.into()
+            }
+            _ => error,
+        })
 }
 
 /// Connecting a UDP socket selects a source address, needs no TCP port, and sends no packet.
 fn lacks_source_address(target: SocketAddr) -> bool {
-    let any: IpAddr =
-        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if target.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     UdpSocket::bind((any, 0)).is_ok_and(|socket| socket.connect(target).is_err())
 }

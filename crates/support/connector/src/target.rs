@@ -1,6 +1,8 @@
 //! The connection settings of an upstream.
 
-use twinsite_model::spec::{ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec, unix_socket};
+use twinsite_model::spec::{
+    ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec, unix_socket,
+};
 
 /// The address to connect to, and the protocol to use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,13 +40,22 @@ impl ConnectTarget {
 
     /// Returns the `Host` of the node's own requests.
     pub fn authority(&self) -> &str {
-        if unix_socket(&self.address).is_some() { "localhost" } else { &self.address }
+        if unix_socket(&self.address).is_some() {
+            "localhost"
+        } else {
+            &self.address
+        }
     }
 
     /// The host alone, without the brackets of an IPv6 address.
     pub(crate) fn host(&self) -> &str {
-        let host = self.address.rsplit_once(':').map_or(&*self.address, |(host, _)| host);
-        host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+        let host = self
+            .address
+            .rsplit_once(':')
+            .map_or(&*self.address, |(host, _)| host);
+        host.strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'))
+            .unwrap_or(host)
     }
 }
 

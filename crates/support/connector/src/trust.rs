@@ -90,23 +90,38 @@ pub fn crypto_provider() -> CryptoProvider {
 pub fn client_config(authorities: Option<&Path>) -> Result<ClientConfig, TlsSetupError> {
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()?;
-    Ok(builder.with_root_certificates(roots(authorities)?).with_no_client_auth())
+    Ok(builder
+        .with_root_certificates(roots(authorities)?)
+        .with_no_client_auth())
 }
 
 fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
     let mut roots = RootCertStore::empty();
     let Some(path) = authorities else {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return if roots.is_empty() { Err(TlsSetupError::NoAuthorities) } else { Ok(roots) };
+        return if roots.is_empty() {
+            Err(TlsSetupError::NoAuthorities)
+        } else {
+            Ok(roots)
+        };
     };
-    let to_error = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
+    let to_error = |problem: String| TlsSetupError::Authorities {
+        path: path.to_owned(),
+        problem,
+    };
     let pem = read_lenient_pem(path).map_err(|error| to_error(error.to_string()))?;
     for certificate in CertificateDer::pem_slice_iter(&pem) {
         let certificate =
             certificate.map_err(|error| to_error(format!("not PEM: {}", pem_problem(&error))))?;
-        roots.add(certificate).map_err(|error| to_error(error.to_string()))?;
+        roots
+            .add(certificate)
+            .map_err(|error| to_error(error.to_string()))?;
     }
-    if roots.is_empty() { Err(to_error("there is no certificate in it".to_owned())) } else { Ok(roots) }
+    if roots.is_empty() {
+        Err(to_error("there is no certificate in it".to_owned()))
+    } else {
+        Ok(roots)
+    }
 }
 
 /// Returns a verifier that accepts any certificate.
@@ -136,7 +151,12 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signed, &self.0.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            cert,
+            signed,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -145,7 +165,12 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signed, &self.0.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            cert,
+            signed,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -159,9 +184,16 @@ mod tests {
 
     #[test]
     fn a_part_of_another_kind_among_authorities_is_skipped() {
-        let pem = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert.pem();
+        let pem = rcgen::generate_simple_self_signed(["a".to_owned()])
+            .unwrap()
+            .cert
+            .pem();
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, pem.replace(" CERTIFICATE", " TRUSTED CERTIFICATE") + &pem).unwrap();
+        std::fs::write(
+            &file,
+            pem.replace(" CERTIFICATE", " TRUSTED CERTIFICATE") + &pem,
+        )
+        .unwrap();
         assert_eq!(roots(Some(file.path())).unwrap().len(), 1);
     }
 }

@@ -29,7 +29,11 @@ pub struct Limits {
 impl Limits {
     /// Allows heads as large as a browser's, whose cookies may belong to other programs on the same host.
     pub const fn new(connections: usize, idle: Duration) -> Self {
-        Self { connections, idle, head_bytes: HEAD_BYTES_MAX }
+        Self {
+            connections,
+            idle,
+            head_bytes: HEAD_BYTES_MAX,
+        }
     }
 }
 
@@ -44,7 +48,10 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(limits.idle).max_buf_size(limits.head_bytes);
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits.idle)
+        .max_buf_size(limits.head_bytes);
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -61,7 +68,9 @@ where
             let response = respond(request);
             async move { Ok::<_, Infallible>(response.await) }
         });
-        let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+        let connection = builder
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
         connections.spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "HTTP connection ended early");
@@ -88,12 +97,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let limits = Limits::new(1, Duration::from_hours(1));
-        let server = tokio::spawn(serve(listener, limits, |_| async { Response::new(String::new()) }));
+        let server = tokio::spawn(serve(listener, limits, |_| async {
+            Response::new(String::new())
+        }));
         let mut first = TcpStream::connect(address).await.unwrap();
         assert!(is_served(&mut first).await);
         assert!(!is_served(&mut TcpStream::connect(address).await.unwrap()).await);
         server.abort();
-        let closed = tokio::time::timeout(Duration::from_secs(30), first.read_to_end(&mut Vec::new())).await;
+        let closed =
+            tokio::time::timeout(Duration::from_secs(30), first.read_to_end(&mut Vec::new())).await;
         assert!(closed.is_ok());
     }
 }

@@ -61,11 +61,22 @@ impl MembershipCheck {
 pub fn credential(chain: &[CertificateDer<'_>]) -> Option<Credential> {
     let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
     let names = certificate.subject_alternative_name().ok().flatten();
-    let node = names.iter().flat_map(|names| &names.value.general_names).find_map(|name| match name {
-        GeneralName::URI(uri) => uri.strip_prefix("twinsite://")?.split_once("/node/")?.1.parse().ok(),
-        _ => None,
-    });
-    Some(Credential { serial: certificate.serial.to_str_radix(16).parse().ok()?, node: node.map(NodeId) })
+    let node = names
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .find_map(|name| match name {
+            GeneralName::URI(uri) => uri
+                .strip_prefix("twinsite://")?
+                .split_once("/node/")?
+                .1
+                .parse()
+                .ok(),
+            _ => None,
+        });
+    Some(Credential {
+        serial: certificate.serial.to_str_radix(16).parse().ok()?,
+        node: node.map(NodeId),
+    })
 }
 
 #[cfg(test)]
@@ -79,15 +90,32 @@ mod tests {
     fn a_renewed_certificate_passes_unless_its_node_is_removed() {
         let authority = CertificateAuthority::new(&"meet".parse().unwrap()).unwrap();
         let chain = |pem: String| [CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
-        let [old, new] = [(); 2].map(|()| chain(authority.node(NodeId(3), &[]).unwrap().certificate));
-        let person = chain(authority.person(Role::Admin, &"node".parse().unwrap()).unwrap().certificate);
-        let passing = |check: &MembershipCheck| [&old, &new, &person].map(|it| check.check_chain(it).is_ok());
+        let [old, new] =
+            [(); 2].map(|()| chain(authority.node(NodeId(3), &[]).unwrap().certificate));
+        let person = chain(
+            authority
+                .person(Role::Admin, &"node".parse().unwrap())
+                .unwrap()
+                .certificate,
+        );
+        let passing =
+            |check: &MembershipCheck| [&old, &new, &person].map(|it| check.check_chain(it).is_ok());
 
-        let withdrawal = Withdrawal { since: WallTime(1), by: "admin bob".to_owned(), reason: String::new() };
+        let withdrawal = Withdrawal {
+            since: WallTime(1),
+            by: "admin bob".to_owned(),
+            reason: String::new(),
+        };
         let withdrawn = [(credential(&old).unwrap().serial, withdrawal)].into();
-        let check = MembershipCheck::new(Exclusions { withdrawn, ..Exclusions::default() });
+        let check = MembershipCheck::new(Exclusions {
+            withdrawn,
+            ..Exclusions::default()
+        });
         assert_eq!(passing(&check), [false, true, true]);
-        check.exclude(&Exclusions { removed: [(NodeId(3), None)].into(), ..Exclusions::default() });
+        check.exclude(&Exclusions {
+            removed: [(NodeId(3), None)].into(),
+            ..Exclusions::default()
+        });
         assert_eq!(passing(&check), [false, false, true]);
     }
 }

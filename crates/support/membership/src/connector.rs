@@ -32,8 +32,17 @@ pub struct MemberConnector {
 
 impl MemberConnector {
     /// `config` verifies the server under `name`, and has the application protocol.
-    pub fn new(config: Arc<ClientConfig>, name: ServerName<'static>, check: MembershipCheck) -> Self {
-        Self { tls: TlsConnector::from(config), name, check, server: Arc::default() }
+    pub fn new(
+        config: Arc<ClientConfig>,
+        name: ServerName<'static>,
+        check: MembershipCheck,
+    ) -> Self {
+        Self {
+            tls: TlsConnector::from(config),
+            name,
+            check,
+            server: Arc::default(),
+        }
     }
 
     /// Returns the certificate of the last completed handshake, also if it was excluded.
@@ -46,23 +55,33 @@ impl MemberConnector {
         let stream = self.tls.connect(self.name.clone(), stream).await?;
         let server = credential(stream.get_ref().1.peer_certificates().unwrap_or_default());
         self.server.lock().clone_from(&server);
-        let server =
-            server.ok_or_else(|| io::Error::other("the server's certificate has no serial number"))?;
+        let server = server
+            .ok_or_else(|| io::Error::other("the server's certificate has no serial number"))?;
         CheckedStream::new(stream, server, &self.check)
     }
 
     /// Returns the endpoint for [`Self::channel`]. It has no TLS of its own, because tonic hides the server's certificate.
     pub fn endpoint(address: SocketAddr) -> Result<Endpoint, tonic::transport::Error> {
-        let origin = Endpoint::from_shared(format!("https://{address}"))?.uri().clone();
+        let origin = Endpoint::from_shared(format!("https://{address}"))?
+            .uri()
+            .clone();
         Ok(Endpoint::from_shared(format!("http://{address}"))?.origin(origin))
     }
 
     /// Returns a gRPC channel that connects on demand, over the TCP connections from `dial`.
-    pub fn channel<F>(&self, endpoint: &Endpoint, dial: impl Fn() -> F + Send + Sync + 'static) -> Channel
+    pub fn channel<F>(
+        &self,
+        endpoint: &Endpoint,
+        dial: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Channel
     where
         F: Future<Output = io::Result<TcpStream>> + Send + 'static,
     {
-        ChannelConnector { connector: self.clone(), dial: Box::new(move || dial().boxed()) }.channel(endpoint)
+        ChannelConnector {
+            connector: self.clone(),
+            dial: Box::new(move || dial().boxed()),
+        }
+        .channel(endpoint)
     }
 }
 

@@ -26,7 +26,10 @@ impl<S: Unpin> CheckedStream<S> {
         check.check(&peer).map_err(denied)?;
         // A task that has used up its budget must still notice the exclusion.
         let excluded = tokio::task::unconstrained(check.clone().until_excluded(peer));
-        Ok(Self { stream, admission: Admission::Accepted(excluded.boxed()) })
+        Ok(Self {
+            stream,
+            admission: Admission::Accepted(excluded.boxed()),
+        })
     }
 
     fn checked(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
@@ -95,8 +98,14 @@ mod tests {
     #[tokio::test]
     async fn an_exclusion_ends_an_idle_stream_of_that_peer_only() {
         let (check, (near, mut far)) = (MembershipCheck::default(), duplex(64));
-        let remove = |node| Exclusions { removed: [(NodeId(node), None)].into(), ..Exclusions::default() };
-        let peer = Credential { serial: "a1".parse().unwrap(), node: Some(NodeId(3)) };
+        let remove = |node| Exclusions {
+            removed: [(NodeId(node), None)].into(),
+            ..Exclusions::default()
+        };
+        let peer = Credential {
+            serial: "a1".parse().unwrap(),
+            node: Some(NodeId(3)),
+        };
         let mut near = CheckedStream::new(near, peer.clone(), &check).unwrap();
         check.exclude(&remove(4));
         near.write_u8(7).await.unwrap();
@@ -106,7 +115,10 @@ mod tests {
         tokio::task::yield_now().await;
         check.exclude(&remove(3));
         let (read, written) = reading.await.unwrap();
-        assert_eq!(read.unwrap_err().to_string(), "node 3 was removed from the cluster");
+        assert_eq!(
+            read.unwrap_err().to_string(),
+            "node 3 was removed from the cluster"
+        );
         assert!(written.is_err() && far.read_u8().await.is_err());
         assert!(CheckedStream::new(far, peer, &check).is_err());
     }

@@ -40,7 +40,8 @@ impl WebhookFormat {
         let (host, path) = (url.host_str().unwrap_or_default(), url.path());
         let is_under = |domains: &[&str]| {
             domains.iter().any(|domain| {
-                host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+                host.strip_suffix(domain)
+                    .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
             })
         };
         let is_mattermost_id =
@@ -49,9 +50,16 @@ impl WebhookFormat {
             Self::Slack
         } else if is_under(&["discord.com", "discordapp.com"]) {
             Self::Discord
-        } else if is_under(&["webhook.office.com", "logic.azure.com", "api.powerplatform.com"]) {
+        } else if is_under(&[
+            "webhook.office.com",
+            "logic.azure.com",
+            "api.powerplatform.com",
+        ]) {
             Self::Teams
-        } else if path.rsplit_once("/hooks/").is_some_and(|(_, id)| is_mattermost_id(id)) {
+        } else if path
+            .rsplit_once("/hooks/")
+            .is_some_and(|(_, id)| is_mattermost_id(id))
+        {
             Self::Mattermost
         } else {
             Self::Json
@@ -62,7 +70,10 @@ impl WebhookFormat {
     pub(crate) fn body(self, message: &Message) -> Value {
         let (title, details) = match self {
             Self::Json => (message.title.clone(), message.text.clone()),
-            Self::Discord => (heading(message), shorten(&message.text, DISCORD_DETAILS_BYTES_MAX)),
+            Self::Discord => (
+                heading(message),
+                shorten(&message.text, DISCORD_DETAILS_BYTES_MAX),
+            ),
             _ => (heading(message), shorten(&message.text, DETAILS_BYTES_MAX)),
         };
         let mut body = json!(message);
@@ -71,7 +82,13 @@ impl WebhookFormat {
             body["title"] = shorten(&message.title, TITLE_BYTES_MAX).into();
         }
         body["details"] = details.as_str().into();
-        let markdown = || format!("**{}**\n{}", escape_markdown(&title), escape_markdown(&details));
+        let markdown = || {
+            format!(
+                "**{}**\n{}",
+                escape_markdown(&title),
+                escape_markdown(&details)
+            )
+        };
         match self {
             Self::Json => {}
             Self::Slack => {
@@ -80,7 +97,10 @@ impl WebhookFormat {
             }
             // Mattermost expands mentions and Slack's links before it reads any escape. A zero-width space breaks them.
             Self::Mattermost => {
-                body["text"] = markdown().replace('@', "@\u{200b}").replace('<', "<\u{200b}").into();
+                body["text"] = markdown()
+                    .replace('@', "@\u{200b}")
+                    .replace('<', "<\u{200b}")
+                    .into();
             }
             Self::Discord => {
                 body["content"] = markdown().into();
@@ -91,7 +111,11 @@ impl WebhookFormat {
                 body["html"] = format!("<b>{}</b><br>{details}", escape_html(&title)).into();
                 // A message that contains `@room` notifies every member.
                 for field in ["text", "html"] {
-                    body[field] = body[field].as_str().unwrap_or_default().replace('@', "@\u{200b}").into();
+                    body[field] = body[field]
+                        .as_str()
+                        .unwrap_or_default()
+                        .replace('@', "@\u{200b}")
+                        .into();
                 }
             }
             Self::Teams => {
@@ -103,8 +127,7 @@ impl WebhookFormat {
                     .collect();
                 let card = json!({ "type": "AdaptiveCard", "version": "1.2", "body": lines });
                 body["type"] = "message".into();
-                body["attachments"] =
-                    json!([{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }]);
+                body["attachments"] = json!([{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }]);
             }
         }
         body
@@ -114,12 +137,18 @@ impl WebhookFormat {
 /// Returns a limited number of lines, because each line of a card has its own overhead.
 fn join_excess_lines(text: &str) -> impl Iterator<Item = String> {
     const LINES_MAX: usize = 40;
-    text.splitn(LINES_MAX, '\n').map(|line| line.replace('\n', " ")).filter(|line| !line.is_empty())
+    text.splitn(LINES_MAX, '\n')
+        .map(|line| line.replace('\n', " "))
+        .filter(|line| !line.is_empty())
 }
 
 /// Returns the first line for a channel that several clusters may share.
 fn heading(message: &Message) -> String {
-    let urgency = if message.urgency == NotificationUrgency::Alarm { "ALARM: " } else { "" };
+    let urgency = if message.urgency == NotificationUrgency::Alarm {
+        "ALARM: "
+    } else {
+        ""
+    };
     format!(
         "[twinsite {}] {urgency}{}",
         message.cluster,
@@ -142,7 +171,9 @@ pub(crate) fn shorten(text: &str, bytes_max: usize) -> String {
 }
 
 fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 fn escape_markdown(text: &str) -> String {
@@ -163,11 +194,26 @@ mod tests {
     #[test]
     fn a_receiver_is_recognised_by_its_url() {
         for (url, format) in [
-            ("https://hooks.slack.com/services/T0/B0/x", WebhookFormat::Slack),
-            ("https://discord.com/api/webhooks/1/x", WebhookFormat::Discord),
-            ("https://discord.com/api/webhooks/1/x/slack", WebhookFormat::Slack),
-            ("https://prod-1.westeurope.logic.azure.com:443/workflows/x", WebhookFormat::Teams),
-            ("https://chat.example.org/hooks/abcdefghijklmnopqrstuvwxyz", WebhookFormat::Mattermost),
+            (
+                "https://hooks.slack.com/services/T0/B0/x",
+                WebhookFormat::Slack,
+            ),
+            (
+                "https://discord.com/api/webhooks/1/x",
+                WebhookFormat::Discord,
+            ),
+            (
+                "https://discord.com/api/webhooks/1/x/slack",
+                WebhookFormat::Slack,
+            ),
+            (
+                "https://prod-1.westeurope.logic.azure.com:443/workflows/x",
+                WebhookFormat::Teams,
+            ),
+            (
+                "https://chat.example.org/hooks/abcdefghijklmnopqrstuvwxyz",
+                WebhookFormat::Mattermost,
+            ),
             ("https://notslack.com/hooks/deploy", WebhookFormat::Json),
         ] {
             assert_eq!(WebhookFormat::of(&url.parse().unwrap()), format, "{url}");

@@ -25,19 +25,34 @@ static CONNECTOR: LazyLock<Connector> = LazyLock::new(Connector::persistent);
 
 /// Parses an HTTP or HTTPS URL.
 pub(crate) fn parse_url(url: &str) -> Result<Url, DeliveryError> {
-    let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-    url.ok_or_else(|| DeliveryError::Config("invalid URL: use the form https://HOST/PATH".to_owned()))
+    let url = Url::parse(url)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or_else(|| {
+        DeliveryError::Config("invalid URL: use the form https://HOST/PATH".to_owned())
+    })
 }
 
 /// Sends a request, and classifies the final status.
 pub(crate) async fn send(url: &str, request: Builder, body: Vec<u8>) -> Result<(), DeliveryError> {
     let request = request
-        .header(header::USER_AGENT, concat!("twinsite/", env!("CARGO_PKG_VERSION")))
+        .header(
+            header::USER_AGENT,
+            concat!("twinsite/", env!("CARGO_PKG_VERSION")),
+        )
         .header(header::ACCEPT, "*/*")
         .body(Full::from(body))
         .map_err(|error| DeliveryError::Config(error.to_string()))?;
-    let result = tokio::time::timeout(TIMEOUT, follow_redirects(parse_url(url)?, request, &proxies())).await;
-    result.unwrap_or_else(|_| Err(DeliveryError::Later(format!("no response within {TIMEOUT:?}"))))
+    let result = tokio::time::timeout(
+        TIMEOUT,
+        follow_redirects(parse_url(url)?, request, &proxies()),
+    )
+    .await;
+    result.unwrap_or_else(|_| {
+        Err(DeliveryError::Later(format!(
+            "no response within {TIMEOUT:?}"
+        )))
+    })
 }
 
 /// Reads the proxy settings. The first variable that is set applies to both schemes.
@@ -48,14 +63,21 @@ fn proxies() -> Matcher {
             .ok()
             .filter(|value| !value.is_empty())
     };
-    let proxy = ["ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY"].into_iter().find_map(read);
-    Matcher::builder().all(proxy.unwrap_or_default()).no(read("NO_PROXY").unwrap_or_default()).build()
+    let proxy = ["ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY"]
+        .into_iter()
+        .find_map(read);
+    Matcher::builder()
+        .all(proxy.unwrap_or_default())
+        .no(read("NO_PROXY").unwrap_or_default())
+        .build()
 }
 
 /// Returns the `host:port` of the URL's server, or of the proxy that leads there.
 pub(crate) fn first_hop(url: &Url) -> Option<String> {
     let origin: Uri = url.origin().ascii_serialization().parse().ok()?;
-    let hop = proxies().intercept(&origin).map_or(origin, |proxy| proxy.uri().clone());
+    let hop = proxies()
+        .intercept(&origin)
+        .map_or(origin, |proxy| proxy.uri().clone());
     Some(format!("{}:{}", hop.host()?, port(&hop)))
 }
 
@@ -68,8 +90,10 @@ async fn follow_redirects(
         let response = send_once(&url, request.clone(), proxies)
             .await
             .map_err(|error| DeliveryError::Later(error.to_string()))?;
-        let location =
-            response.headers().get(header::LOCATION).and_then(|value| url.join(value.to_str().ok()?).ok());
+        let location = response
+            .headers()
+            .get(header::LOCATION)
+            .and_then(|value| url.join(value.to_str().ok()?).ok());
         match (response.status().as_u16(), location) {
             (200..=299, _) => return Ok(()),
             (status @ (301..=303 | 307 | 308), Some(next)) => {
@@ -85,7 +109,9 @@ async fn follow_redirects(
                 }
                 url = parse_url(next.as_str())?;
             }
-            (status @ (408 | 429 | 500..), _) => return Err(DeliveryError::Later(status.to_string())),
+            (status @ (408 | 429 | 500..), _) => {
+                return Err(DeliveryError::Later(status.to_string()));
+            }
             (status, _) => return Err(DeliveryError::Refused(format!("status {status}"))),
         }
     }
@@ -102,9 +128,14 @@ async fn send_once(
 ) -> Result<Response<()>, SendError> {
     let authority = &url[Position::BeforeHost..Position::AfterPort];
     *request.uri_mut() = url[Position::BeforePath..Position::AfterQuery].parse()?;
-    request.headers_mut().insert(header::HOST, authority.parse()?);
+    request
+        .headers_mut()
+        .insert(header::HOST, authority.parse()?);
     if let Some(credentials) = basic_credentials(url) {
-        request.headers_mut().entry(header::AUTHORIZATION).or_insert(credentials.parse()?);
+        request
+            .headers_mut()
+            .entry(header::AUTHORIZATION)
+            .or_insert(credentials.parse()?);
     }
     let origin: Uri = format!("{}://{authority}", url.scheme()).parse()?;
     let stream = match proxies.intercept(&origin) {
@@ -118,7 +149,9 @@ async fn send_once(
             let tunnel = tunnel.body(Full::default())?;
             let stream = send_request(connect(proxy.uri()).await?, tunnel, |response| async {
                 let status = response.status();
-                Ok(hyper::upgrade::on(response).await.map_err(|_| format!("the proxy answered {status}")))
+                Ok(hyper::upgrade::on(response)
+                    .await
+                    .map_err(|_| format!("the proxy answered {status}")))
             });
             secure(Box::new(TokioIo::new(stream.await??)), &origin).await?
         }
@@ -134,7 +167,9 @@ fn basic_credentials(url: &Url) -> Option<String> {
 }
 
 async fn connect(origin: &Uri) -> Result<Box<dyn Io>, SendError> {
-    let stream = CONNECTOR.connect_tcp(host(origin), port(origin), TIMEOUT).await?;
+    let stream = CONNECTOR
+        .connect_tcp(host(origin), port(origin), TIMEOUT)
+        .await?;
     secure(Box::new(stream), origin).await
 }
 
@@ -151,7 +186,13 @@ fn host(origin: &Uri) -> &str {
 }
 
 fn port(origin: &Uri) -> u16 {
-    origin.port_u16().unwrap_or(if origin.scheme_str() == Some("https") { 443 } else { 80 })
+    origin
+        .port_u16()
+        .unwrap_or(if origin.scheme_str() == Some("https") {
+            443
+        } else {
+            80
+        })
 }
 
 #[cfg(test)]
@@ -165,9 +206,15 @@ mod tests {
     async fn server(statuses: &[&str]) -> (String, JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let responses: Vec<_> = statuses.iter().map(|status| format!("HTTP/1.1 {status}\r\n\r\n")).collect();
+        let responses: Vec<_> = statuses
+            .iter()
+            .map(|status| format!("HTTP/1.1 {status}\r\n\r\n"))
+            .collect();
         let task = tokio::spawn(async move {
-            let (mut stream, mut heads) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            let (mut stream, mut heads) = (
+                BufReader::new(listener.accept().await.unwrap().0),
+                String::new(),
+            );
             for response in responses {
                 while stream.read_line(&mut heads).await.unwrap() > 2 {}
                 stream.write_all(response.as_bytes()).await.unwrap();
@@ -181,15 +228,21 @@ mod tests {
     async fn a_redirect_to_another_origin_drops_the_token() {
         for (status, method) in [(302, "GET"), (308, "POST")] {
             let (second, received) = server(&["204 x"]).await;
-            let (first, _) = server(&[&format!("{status} x\r\nLocation: http://{second}/next")]).await;
+            let (first, _) =
+                server(&[&format!("{status} x\r\nLocation: http://{second}/next")]).await;
             let request = Request::builder()
                 .method(method)
                 .header("Authorization", "Bearer secret")
                 .body(Full::default());
             let url = parse_url(&format!("http://{first}/")).unwrap();
-            follow_redirects(url, request.unwrap(), &Matcher::builder().build()).await.unwrap();
+            follow_redirects(url, request.unwrap(), &Matcher::builder().build())
+                .await
+                .unwrap();
             let head = received.await.unwrap();
-            assert!(head.starts_with(&format!("{method} /next ")) && !head.contains("secret"), "{head}");
+            assert!(
+                head.starts_with(&format!("{method} /next ")) && !head.contains("secret"),
+                "{head}"
+            );
         }
     }
 
@@ -197,25 +250,44 @@ mod tests {
     async fn a_redirect_that_drops_the_message_is_an_error() {
         for status in 301..=303 {
             let (second, _) = server(&["204 x"]).await;
-            let (first, _) = server(&[&format!("{status} x\r\nLocation: http://{second}/secret")]).await;
+            let (first, _) =
+                server(&[&format!("{status} x\r\nLocation: http://{second}/secret")]).await;
             let request = Request::post("/").body(Full::default()).unwrap();
             let url = parse_url(&format!("http://{first}/")).unwrap();
-            let error = follow_redirects(url, request, &Matcher::builder().build()).await.unwrap_err();
+            let error = follow_redirects(url, request, &Matcher::builder().build())
+                .await
+                .unwrap_err();
             let text = error.to_string();
-            assert!(text.contains(&format!("to http://{second} ")) && !text.contains("secret"), "{text}");
+            assert!(
+                text.contains(&format!("to http://{second} ")) && !text.contains("secret"),
+                "{text}"
+            );
         }
     }
 
     #[tokio::test]
     async fn proxy_and_server_each_get_their_own_credentials() {
         let (proxy, received) = server(&["200 x", "204 x"]).await;
-        let proxies = Matcher::builder().all(format!("http://a:b@{proxy}")).build();
+        let proxies = Matcher::builder()
+            .all(format!("http://a:b@{proxy}"))
+            .build();
         let url = parse_url("http://c:%40@hook.invalid/path?key").unwrap();
-        follow_redirects(url, Request::default(), &proxies).await.unwrap();
+        follow_redirects(url, Request::default(), &proxies)
+            .await
+            .unwrap();
         let heads = received.await.unwrap();
         let (tunnel, request) = heads.split_once("\r\n\r\n").unwrap();
-        assert!(tunnel.starts_with("CONNECT hook.invalid:80 ") && tunnel.contains("Basic YTpi"), "{tunnel}");
-        assert!(request.starts_with("GET /path?key ") && request.contains("Basic YzpA"), "{request}");
-        assert!(!tunnel.contains("YzpA") && !request.contains("YTpi"), "{heads}");
+        assert!(
+            tunnel.starts_with("CONNECT hook.invalid:80 ") && tunnel.contains("Basic YTpi"),
+            "{tunnel}"
+        );
+        assert!(
+            request.starts_with("GET /path?key ") && request.contains("Basic YzpA"),
+            "{request}"
+        );
+        assert!(
+            !tunnel.contains("YzpA") && !request.contains("YTpi"),
+            "{heads}"
+        );
     }
 }

@@ -82,9 +82,18 @@ impl NotifyConfig {
     /// The files that hold secrets.
     pub fn secrets(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let webhooks = self.webhook.iter_mut().map(|webhook| &mut webhook.url_file);
-        let topics = self.ntfy.iter_mut().map(|topic| (&mut topic.url_file, topic.token_file.as_mut()));
-        let mails = self.mail.iter_mut().filter_map(|mail| mail.password_file.as_mut());
-        let heartbeat = self.heartbeat.iter_mut().map(|heartbeat| &mut heartbeat.url_file);
+        let topics = self
+            .ntfy
+            .iter_mut()
+            .map(|topic| (&mut topic.url_file, topic.token_file.as_mut()));
+        let mails = self
+            .mail
+            .iter_mut()
+            .filter_map(|mail| mail.password_file.as_mut());
+        let heartbeat = self
+            .heartbeat
+            .iter_mut()
+            .map(|heartbeat| &mut heartbeat.url_file);
         let topics = topics.flat_map(|(url, token)| std::iter::once(url).chain(token));
         webhooks.chain(topics).chain(mails).chain(heartbeat)
     }
@@ -112,7 +121,10 @@ mod tests {
             url_file = "watcher"
         "#;
         let mut config: NotifyConfig = toml::from_str(text).unwrap();
-        let files: Vec<_> = config.secrets().map(|path| path.display().to_string()).collect();
+        let files: Vec<_> = config
+            .secrets()
+            .map(|path| path.display().to_string())
+            .collect();
         assert_eq!(files, ["hook", "topic", "token", "password", "watcher"]);
         assert_eq!(config.heartbeat.unwrap().every.0, Duration::from_mins(1));
         assert!(toml::from_str::<NotifyConfig>("[[webhook]]\nurl = \"https://x\"\n").is_err());

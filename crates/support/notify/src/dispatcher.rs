@@ -49,8 +49,11 @@ impl NotificationDispatcher {
                 *queue.senders.lock() = senders;
                 continue;
             }
-            let queue =
-                Arc::new(TargetQueue { key: key.clone(), senders: senders.into(), ..TargetQueue::default() });
+            let queue = Arc::new(TargetQueue {
+                key: key.clone(),
+                senders: senders.into(),
+                ..TargetQueue::default()
+            });
             for (subject, message) in &*active {
                 queue.push(Some(subject), message);
             }
@@ -66,13 +69,20 @@ impl NotificationDispatcher {
 
     /// Queues the message about an event for every target.
     pub fn send(&self, message: &Message) {
-        self.0.lock().queues.values().for_each(|(queue, _)| queue.push(None, message));
+        self.0
+            .lock()
+            .queues
+            .values()
+            .for_each(|(queue, _)| queue.push(None, message));
     }
 
     /// Queues the message about an alarm for every target. It replaces a waiting message with the same subject.
     pub fn send_alarm(&self, subject: &str, message: &Message) {
         let mut state = self.0.lock();
-        state.queues.values().for_each(|(queue, _)| queue.push(Some(subject), message));
+        state
+            .queues
+            .values()
+            .for_each(|(queue, _)| queue.push(Some(subject), message));
         if message.urgency == NotificationUrgency::Over {
             state.active.remove(subject);
         } else {
@@ -93,20 +103,31 @@ impl NotificationDispatcher {
 
     /// Whether a target still lacks the last message with this subject.
     pub fn is_waiting(&self, subject: &str) -> bool {
-        self.0.lock().queues.values().any(|(queue, _)| queue.outbox.lock().contains(subject))
+        self.0
+            .lock()
+            .queues
+            .values()
+            .any(|(queue, _)| queue.outbox.lock().contains(subject))
     }
 
     /// Drops the waiting messages about alarms, so that none arrives after a newer one from another node.
     pub fn withdraw_alarms(&self) {
         let mut state = self.0.lock();
         state.active.clear();
-        state.queues.values().for_each(|(queue, _)| queue.outbox.lock().withdraw_alarms());
+        state
+            .queues
+            .values()
+            .for_each(|(queue, _)| queue.outbox.lock().withdraw_alarms());
     }
 }
 
 impl TargetQueue {
     fn push(&self, subject: Option<&str>, message: &Message) {
-        if !self.outbox.lock().push(subject, message.clone(), Instant::now()) {
+        if !self
+            .outbox
+            .lock()
+            .push(subject, message.clone(), Instant::now())
+        {
             self.count("lost", 1);
         }
         self.pushed.notify_one();
@@ -127,8 +148,18 @@ impl TargetQueue {
     async fn attempt(&self, choice: &mut SenderChoice, message: &Arc<Message>) {
         let senders = self.senders.lock().clone();
         let error = choice.deliver(&senders, message).await.err();
-        let lost = self.outbox.lock().complete(message, error.as_ref(), Instant::now());
-        self.count(if error.is_some() { "failed" } else { "delivered" }, 1);
+        let lost = self
+            .outbox
+            .lock()
+            .complete(message, error.as_ref(), Instant::now());
+        self.count(
+            if error.is_some() {
+                "failed"
+            } else {
+                "delivered"
+            },
+            1,
+        );
         if let Some(error) = error {
             tracing::warn!(to = self.key, about = message.about, %error, lost, "notification failed at every node");
             self.count("lost", lost);

@@ -20,7 +20,12 @@ pub struct LocalTargets(BTreeMap<String, Arc<NotificationTarget>>);
 impl LocalTargets {
     /// Gives each target a unique key.
     pub fn new(targets: Vec<NotificationTarget>) -> Self {
-        let file_name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let file_name = |path: &Path| {
+            path.file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned()
+        };
         let mut by_key = BTreeMap::new();
         for target in targets {
             let name = match &target {
@@ -72,9 +77,11 @@ mod tests {
 
     #[test]
     fn keys_ignore_the_folder_and_lose_no_target() {
-        let text =
-            "webhook = [{ url_file = 'a/chat' }, { url_file = 'b/chat' }]\nntfy = [{ url_file = 'chat' }]";
+        let text = "webhook = [{ url_file = 'a/chat' }, { url_file = 'b/chat' }]\nntfy = [{ url_file = 'chat' }]";
         let targets = LocalTargets::new(NotificationTarget::all(&toml::from_str(text).unwrap()));
-        assert_eq!(targets.keys(), ["ntfy chat", "webhook chat", "webhook chat+"]);
+        assert_eq!(
+            targets.keys(),
+            ["ntfy chat", "webhook chat", "webhook chat+"]
+        );
     }
 }

@@ -47,8 +47,13 @@ impl MailServer {
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         let host = url.host_str().ok_or("the URL has no host")?;
-        let tls = url.query_pairs().find(|(key, _)| key.eq_ignore_ascii_case("tls"));
-        let (encryption, port) = match (url.scheme(), tls.map(|(_, mode)| mode.to_lowercase()).as_deref()) {
+        let tls = url
+            .query_pairs()
+            .find(|(key, _)| key.eq_ignore_ascii_case("tls"));
+        let (encryption, port) = match (
+            url.scheme(),
+            tls.map(|(_, mode)| mode.to_lowercase()).as_deref(),
+        ) {
             ("smtps", _) => (Encryption::Implicit, SUBMISSIONS_PORT),
             ("smtp", Some("required")) => (Encryption::Required, SUBMISSION_PORT),
             ("smtp", Some("opportunistic")) => (Encryption::Opportunistic, SUBMISSION_PORT),
@@ -61,7 +66,8 @@ impl MailServer {
             host: host.trim_matches(['[', ']']).to_owned(),
             host_and_port: format!("{host}:{}", url.port().unwrap_or(port)),
             encryption,
-            hello_name: Some(url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty()),
+            hello_name: Some(url.path().trim_matches('/').to_owned())
+                .filter(|name| !name.is_empty()),
             credentials: url
                 .password()
                 .map(|password| Credentials::new(decode(url.username()), decode(password))),
@@ -84,7 +90,8 @@ impl Mail {
         message: &Message,
     ) -> Result<Self, DeliveryError> {
         let mailbox = |key: &str, text: &String| {
-            text.parse::<Mailbox>().map_err(|error| wrong(key, format!("`{text}`: {error}")))
+            text.parse::<Mailbox>()
+                .map_err(|error| wrong(key, format!("`{text}`: {error}")))
         };
         let from = mailbox("from", &config.from)?;
         let domain = match Host::parse(from.email.domain()) {
@@ -92,54 +99,103 @@ impl Mail {
             _ => "localhost".to_owned(),
         };
         // Gmail rejects mail without an id.
-        let nanoseconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        let id = format!("<{nanoseconds:x}.{}.{}@{domain}>", message.node, message.cluster);
-        let urgency = if message.urgency == NotificationUrgency::Alarm { "ALARM: " } else { "" };
+        let nanoseconds = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_nanos();
+        let id = format!(
+            "<{nanoseconds:x}.{}.{}@{domain}>",
+            message.node, message.cluster
+        );
+        let urgency = if message.urgency == NotificationUrgency::Alarm {
+            "ALARM: "
+        } else {
+            ""
+        };
         let mut mail = lettre::Message::builder()
             .from(from)
             .message_id(Some(id))
-            .subject(format!("[twinsite {}] {urgency}{}", message.cluster, message.title))
+            .subject(format!(
+                "[twinsite {}] {urgency}{}",
+                message.cluster, message.title
+            ))
             .header(ContentType::TEXT_PLAIN);
         for reader in &config.to {
             mail = mail.to(mailbox("to", reader)?);
         }
-        let text = format!("{}\n\n{}\n\nsent by {}\n", message.title, message.text, message.node);
-        let content = mail.body(text).map_err(|error| wrong("to", error.to_string()))?;
+        let text = format!(
+            "{}\n\n{}\n\nsent by {}\n",
+            message.title, message.text, message.node
+        );
+        let content = mail
+            .body(text)
+            .map_err(|error| wrong("to", error.to_string()))?;
         let mut server = MailServer::parse(&config.server).map_err(|error| {
-            wrong("server", format!("{error}; write `smtps://HOST`, or `smtp://HOST:587?tls=required`"))
+            wrong(
+                "server",
+                format!("{error}; write `smtps://HOST`, or `smtp://HOST:587?tls=required`"),
+            )
         })?;
         match (&config.user, password) {
             (Some(user), Some(password)) => {
                 server.credentials = Some(Credentials::new(user.clone(), password));
             }
             (None, None) => {}
-            _ => return Err(wrong("user", "write both `user` and `password_file`, or neither".to_owned())),
+            _ => {
+                return Err(wrong(
+                    "user",
+                    "write both `user` and `password_file`, or neither".to_owned(),
+                ));
+            }
         }
-        let hello_name = server.hello_name.take().unwrap_or_else(|| format!("{}.{domain}", message.node));
-        Ok(Self { server, hello_name: ClientId::Domain(hello_name), content })
+        let hello_name = server
+            .hello_name
+            .take()
+            .unwrap_or_else(|| format!("{}.{domain}", message.node));
+        Ok(Self {
+            server,
+            hello_name: ClientId::Domain(hello_name),
+            content,
+        })
     }
 
     /// Sends the mail to its server.
     pub(crate) async fn send(self) -> Result<(), DeliveryError> {
         let addresses = twinsite_connector::resolve(&self.server.host_and_port, TIMEOUT).await;
-        let addresses = addresses
-            .map_err(|why| DeliveryError::Later(format!("cannot resolve {}: {why}", self.server.host)))?;
+        let addresses = addresses.map_err(|why| {
+            DeliveryError::Later(format!("cannot resolve {}: {why}", self.server.host))
+        })?;
         let is_local = addresses.iter().all(|address| address.ip().is_loopback());
         let sent = tokio::task::spawn_blocking(move || self.send_to(&addresses, is_local)).await;
         sent.unwrap_or_else(|error| Err(DeliveryError::Later(error.to_string())))
     }
 
     fn send_to(&self, addresses: &[SocketAddr], is_local: bool) -> Result<(), DeliveryError> {
-        let MailServer { host, encryption, credentials, .. } = &self.server;
+        let MailServer {
+            host,
+            encryption,
+            credentials,
+            ..
+        } = &self.server;
         let tls = || TlsParameters::new(host.clone()).map_err(classify);
-        let implicit = (*encryption == Encryption::Implicit).then(tls).transpose()?;
-        let mut connection =
-            SmtpConnection::connect(addresses, Some(TIMEOUT), &self.hello_name, implicit.as_ref(), None)
-                .map_err(classify)?;
-        let must_protect_password = credentials.is_some() && !is_local && *encryption != Encryption::Off;
+        let implicit = (*encryption == Encryption::Implicit)
+            .then(tls)
+            .transpose()?;
+        let mut connection = SmtpConnection::connect(
+            addresses,
+            Some(TIMEOUT),
+            &self.hello_name,
+            implicit.as_ref(),
+            None,
+        )
+        .map_err(classify)?;
+        let must_protect_password =
+            credentials.is_some() && !is_local && *encryption != Encryption::Off;
         let may_upgrade = must_protect_password || *encryption == Encryption::Opportunistic;
         if *encryption == Encryption::Required || (may_upgrade && connection.can_starttls()) {
-            connection.starttls(&tls()?, &self.hello_name).map_err(classify)?;
+            connection
+                .starttls(&tls()?, &self.hello_name)
+                .map_err(classify)?;
         }
         if must_protect_password && !connection.is_encrypted() {
             connection.abort();
@@ -147,9 +203,13 @@ impl Mail {
             return Err(wrong("server", problem.to_owned()));
         }
         if let Some(credentials) = credentials {
-            connection.auth(DEFAULT_MECHANISMS, credentials).map_err(classify)?;
+            connection
+                .auth(DEFAULT_MECHANISMS, credentials)
+                .map_err(classify)?;
         }
-        connection.send(self.content.envelope(), &self.content.formatted()).map_err(classify)?;
+        connection
+            .send(self.content.envelope(), &self.content.formatted())
+            .map_err(classify)?;
         connection.abort();
         Ok(())
     }
@@ -180,13 +240,22 @@ mod tests {
         let server = std::thread::spawn(move || {
             let (mut stream, mut last) = (listener.accept().unwrap().0, String::new());
             stream.write_all(b"220 here\r\n").unwrap();
-            for line in BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap) {
+            for line in BufReader::new(stream.try_clone().unwrap())
+                .lines()
+                .map(Result::unwrap)
+            {
                 last = match line.split(' ').next().unwrap() {
                     "QUIT" => break,
                     command => command.to_owned(),
                 };
                 let greeting = format!("250-here\r\n{extensions}250 AUTH PLAIN\r\n");
-                stream.write_all(if last == "EHLO" { greeting.as_bytes() } else { b"554 no\r\n" }).unwrap();
+                stream
+                    .write_all(if last == "EHLO" {
+                        greeting.as_bytes()
+                    } else {
+                        b"554 no\r\n"
+                    })
+                    .unwrap();
             }
             last
         });
@@ -205,11 +274,21 @@ mod tests {
     #[test]
     fn a_password_leaves_the_host_only_with_tls() {
         for query in ["", "?tsl=required", "?tls=opportunistic", "#tls=required"] {
-            assert_eq!(last_command(query, "250-STARTTLS\r\n", false).0, "STARTTLS", "{query}");
+            assert_eq!(
+                last_command(query, "250-STARTTLS\r\n", false).0,
+                "STARTTLS",
+                "{query}"
+            );
             let (command, error) = last_command(query, "", false);
-            assert!(command == "EHLO" && error.contains("offers no TLS"), "{query}: {command}: {error}");
+            assert!(
+                command == "EHLO" && error.contains("offers no TLS"),
+                "{query}: {command}: {error}"
+            );
         }
-        assert_eq!(last_command("?TLS=required", "250-STARTTLS\r\n", true).0, "STARTTLS");
+        assert_eq!(
+            last_command("?TLS=required", "250-STARTTLS\r\n", true).0,
+            "STARTTLS"
+        );
         assert_eq!(last_command("", "250-STARTTLS\r\n", true).0, "AUTH");
         assert_eq!(last_command("?tls=off", "", false).0, "AUTH");
     }
@@ -217,10 +296,22 @@ mod tests {
     #[test]
     fn a_server_url_gives_address_greeting_and_credentials() {
         for (url, address, encryption) in [
-            ("smtps://mail.example", "mail.example:465", Encryption::Implicit),
-            ("smtp://mail.example?tls=required", "mail.example:587", Encryption::Required),
+            (
+                "smtps://mail.example",
+                "mail.example:465",
+                Encryption::Implicit,
+            ),
+            (
+                "smtp://mail.example?tls=required",
+                "mail.example:587",
+                Encryption::Required,
+            ),
             ("smtp://[::1]/", "[::1]:25", Encryption::Unspecified),
-            ("smtp://mail.example:26?a=b&tls=opportunistic", "mail.example:26", Encryption::Opportunistic),
+            (
+                "smtp://mail.example:26?a=b&tls=opportunistic",
+                "mail.example:26",
+                Encryption::Opportunistic,
+            ),
         ] {
             let server = MailServer::parse(url).unwrap();
             assert_eq!(
@@ -229,9 +320,16 @@ mod tests {
             );
         }
         let server = MailServer::parse("smtps://a%40b:c%20d@mail.example/gra-1.example").unwrap();
-        assert_eq!(server.credentials, Some(Credentials::new("a@b".to_owned(), "c d".to_owned())));
+        assert_eq!(
+            server.credentials,
+            Some(Credentials::new("a@b".to_owned(), "c d".to_owned()))
+        );
         assert_eq!(server.hello_name.unwrap(), "gra-1.example");
-        for url in ["mail.example:25", "http://mail.example", "smtp://mail.example?tls=yes"] {
+        for url in [
+            "mail.example:25",
+            "http://mail.example",
+            "smtp://mail.example?tls=yes",
+        ] {
             assert!(MailServer::parse(url).is_err(), "{url}");
         }
     }

@@ -26,7 +26,11 @@ pub(crate) struct SenderChoice {
 
 impl SenderChoice {
     pub(crate) const fn new(wait_min: Duration) -> Self {
-        Self { wait_min, preferred: 0, last_duration: Duration::ZERO }
+        Self {
+            wait_min,
+            preferred: 0,
+            last_duration: Duration::ZERO,
+        }
     }
 
     /// Tries the senders in turn until one succeeds. The error is temporary if that of any sender is.
@@ -35,7 +39,12 @@ impl SenderChoice {
         senders: &[NotificationSender],
         message: &Arc<Message>,
     ) -> Result<(), DeliveryError> {
-        let mut untried = senders.iter().enumerate().cycle().skip(self.preferred).take(senders.len());
+        let mut untried = senders
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(self.preferred)
+            .take(senders.len());
         let mut running = FuturesUnordered::new();
         let mut failure = DeliveryError::Config("no node has this target".to_owned());
         loop {
@@ -43,8 +52,11 @@ impl SenderChoice {
                 let (began, delivery) = (Instant::now(), sender(Arc::clone(message)));
                 running.push(async move { delivery.await.map(|()| (index, began.elapsed())) });
             }
-            match timeout((2 * self.last_duration).clamp(self.wait_min, 4 * self.wait_min), running.next())
-                .await
+            match timeout(
+                (2 * self.last_duration).clamp(self.wait_min, 4 * self.wait_min),
+                running.next(),
+            )
+            .await
             {
                 Ok(Some(Ok(delivered))) => {
                     (self.preferred, self.last_duration) = delivered;
@@ -84,8 +96,10 @@ mod tests {
                 })
             })
         };
-        let (senders, message): (Vec<_>, _) =
-            (kinds.iter().map(sender).collect(), Arc::new(Message::example()));
+        let (senders, message): (Vec<_>, _) = (
+            kinds.iter().map(sender).collect(),
+            Arc::new(Message::example()),
+        );
         let mut choice = SenderChoice::new(WAIT);
         choice.deliver(&senders, &message).await.ok();
         let result = choice.deliver(&senders, &message).await;
@@ -100,17 +114,35 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn broken_senders_delay_only_the_first_message() {
         let (started, result) = send_twice(&["silent", "down", "rejected", "good", "spare"]).await;
-        assert_eq!((started, result.is_ok()), (vec!["silent", "down", "rejected", "good", "good"], true));
+        assert_eq!(
+            (started, result.is_ok()),
+            (vec!["silent", "down", "rejected", "good", "good"], true)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_receiver_gets_only_one_message_twice() {
-        assert_eq!(send_twice(&["slow", "silent"]).await.0, ["slow", "silent", "slow"]);
+        assert_eq!(
+            send_twice(&["slow", "silent"]).await.0,
+            ["slow", "silent", "slow"]
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_rejection_is_final_only_from_every_sender() {
-        assert!(send_twice(&["rejected", "down", "rejected"]).await.1.unwrap_err().retryable());
-        assert!(!send_twice(&["rejected", "rejected"]).await.1.unwrap_err().retryable());
+        assert!(
+            send_twice(&["rejected", "down", "rejected"])
+                .await
+                .1
+                .unwrap_err()
+                .retryable()
+        );
+        assert!(
+            !send_twice(&["rejected", "rejected"])
+                .await
+                .1
+                .unwrap_err()
+                .retryable()
+        );
     }
 }

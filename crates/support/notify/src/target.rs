@@ -28,7 +28,10 @@ impl NotificationTarget {
     pub fn all(config: &NotifyConfig) -> Vec<Self> {
         let webhooks = config.webhook.iter().cloned().map(Self::Webhook);
         let topics = config.ntfy.iter().cloned().map(Self::Ntfy);
-        webhooks.chain(topics).chain(config.mail.iter().cloned().map(Self::Mail)).collect()
+        webhooks
+            .chain(topics)
+            .chain(config.mail.iter().cloned().map(Self::Mail))
+            .collect()
     }
 
     /// A readable description of the target, without secrets.
@@ -52,10 +55,13 @@ impl NotificationTarget {
     /// Returns the `host:port` that a delivery connects to, if the configuration is valid.
     pub(crate) fn host_and_port(&self) -> Option<String> {
         match self {
-            Self::Webhook(WebhookConfig { url_file, .. }) | Self::Ntfy(NtfyConfig { url_file, .. }) => {
+            Self::Webhook(WebhookConfig { url_file, .. })
+            | Self::Ntfy(NtfyConfig { url_file, .. }) => {
                 first_hop(&parse_url(&secret(url_file).ok()?).ok()?)
             }
-            Self::Mail(mail) => MailServer::parse(&mail.server).ok().map(|server| server.host_and_port),
+            Self::Mail(mail) => MailServer::parse(&mail.server)
+                .ok()
+                .map(|server| server.host_and_port),
         }
     }
 
@@ -77,7 +83,9 @@ impl NotificationTarget {
     /// Delivers a message, and waits up to half a minute for the response.
     pub async fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
-            Self::Webhook(webhook) => web::post(&secret(&webhook.url_file)?, webhook.format, message).await,
+            Self::Webhook(webhook) => {
+                web::post(&secret(&webhook.url_file)?, webhook.format, message).await
+            }
             Self::Ntfy(_) | Self::Mail(_) if message.part_of.is_some() => Ok(()),
             Self::Ntfy(topic) => {
                 let token = topic.token_file.as_deref().map(secret).transpose()?;
@@ -103,19 +111,28 @@ fn password(path: &Path) -> Result<String, DeliveryError> {
 
 /// Reads a secret file. It is read on every use, so that a new secret takes effect immediately.
 fn read_secret(path: &Path, is_separator: fn(char) -> bool) -> Result<String, DeliveryError> {
-    let to_error = |problem: String| DeliveryError::Secret { file: path.display().to_string(), problem };
+    let to_error = |problem: String| DeliveryError::Secret {
+        file: path.display().to_string(),
+        problem,
+    };
     let read = || -> io::Result<String> {
         let mut text = String::new();
-        File::open(path)?.take(SECRET_BYTES_MAX + 1).read_to_string(&mut text)?;
+        File::open(path)?
+            .take(SECRET_BYTES_MAX + 1)
+            .read_to_string(&mut text)?;
         Ok(text)
     };
     let text = read().map_err(|error| to_error(error.to_string()))?;
     let secret = text.trim_start_matches('\u{feff}').trim();
     if text.len() as u64 > SECRET_BYTES_MAX {
-        return Err(to_error(format!("the file is larger than the limit of {SECRET_BYTES_MAX} bytes")));
+        return Err(to_error(format!(
+            "the file is larger than the limit of {SECRET_BYTES_MAX} bytes"
+        )));
     }
     if secret.is_empty() || secret.contains(is_separator) {
-        return Err(to_error("the file must contain exactly one URL or secret, on one line".to_owned()));
+        return Err(to_error(
+            "the file must contain exactly one URL or secret, on one line".to_owned(),
+        ));
     }
     Ok(secret.to_owned())
 }

@@ -20,12 +20,18 @@ pub(crate) async fn post(
         return Ok(());
     }
     let body = format.body(message).to_string().into_bytes();
-    let request = Request::builder().method("POST").header("Content-Type", "application/json");
+    let request = Request::builder()
+        .method("POST")
+        .header("Content-Type", "application/json");
     send(url, request, body).await
 }
 
 /// Publishes a message on an ntfy topic. The text goes in the body, because headers are limited to ASCII.
-pub(crate) async fn publish(url: &str, token: Option<&str>, message: &Message) -> Result<(), DeliveryError> {
+pub(crate) async fn publish(
+    url: &str,
+    token: Option<&str>,
+    message: &Message,
+) -> Result<(), DeliveryError> {
     let (priority, tag) = match message.urgency {
         NotificationUrgency::Alarm => ("urgent", "rotating_light"),
         NotificationUrgency::Note => ("high", "arrows_counterclockwise"),
@@ -39,8 +45,16 @@ pub(crate) async fn publish(url: &str, token: Option<&str>, message: &Message) -
     if let Some(token) = token {
         request = request.header("Authorization", format!("Bearer {token}"));
     }
-    send(url, request, shorten(&format!("{}\n{}", message.title, message.text), TOPIC_BYTES_MAX).into_bytes())
-        .await
+    send(
+        url,
+        request,
+        shorten(
+            &format!("{}\n{}", message.title, message.text),
+            TOPIC_BYTES_MAX,
+        )
+        .into_bytes(),
+    )
+    .await
 }
 
 /// Sends a heartbeat as a GET request.

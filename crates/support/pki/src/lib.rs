@@ -6,8 +6,9 @@
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    SerialNumber,
 };
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -51,31 +52,53 @@ impl KeyRequest {
     /// Generates a key and its signing request.
     pub fn new() -> Result<Self, IssuanceError> {
         let key = new_key()?;
-        let request = CertificateParams::default().serialize_request(&key)?.pem()?;
-        Ok(Self { key: key.serialize_pem(), request })
+        let request = CertificateParams::default()
+            .serialize_request(&key)?
+            .pem()?;
+        Ok(Self {
+            key: key.serialize_pem(),
+            request,
+        })
     }
 }
 
 impl CertificateAuthority {
     /// Creates a CA with a new P-384 key. That key lasts as long as the cluster, so it is stronger than the others.
     pub fn new(cluster: &ClusterName) -> Result<Self, IssuanceError> {
-        Self::self_signed(cluster, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?)
+        Self::self_signed(
+            cluster,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?,
+        )
     }
 
     fn self_signed(cluster: &ClusterName, key: KeyPair) -> Result<Self, IssuanceError> {
         let mut params = params_valid_for(AUTHORITY_DAYS);
         params.serial_number = Some(new_serial()?);
-        params.distinguished_name.push(DnType::CommonName, format!("twinsite {cluster}"));
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("twinsite {cluster}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let pem = params.self_signed(&key)?.pem();
-        Ok(Self { cluster: cluster.clone(), pem, issuer: Issuer::new(params, key) })
+        Ok(Self {
+            cluster: cluster.clone(),
+            pem,
+            issuer: Issuer::new(params, key),
+        })
     }
 
     /// Loads a CA from its certificate and key, in PEM.
-    pub fn from_pem(cluster: &ClusterName, certificate: &str, key: &str) -> Result<Self, IssuanceError> {
+    pub fn from_pem(
+        cluster: &ClusterName,
+        certificate: &str,
+        key: &str,
+    ) -> Result<Self, IssuanceError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
-        Ok(Self { cluster: cluster.clone(), pem: certificate.to_owned(), issuer })
+        Ok(Self {
+            cluster: cluster.clone(),
+            pem: certificate.to_owned(),
+            issuer,
+        })
     }
 
     /// Returns this CA with a new certificate. Name and key stay the same, so that each accepts the
@@ -96,16 +119,28 @@ impl CertificateAuthority {
     }
 
     /// Issues a certificate and key for a node with these addresses.
-    pub fn node(&self, node: NodeId, addresses: &[IpAddr]) -> Result<IssuedCertificate, IssuanceError> {
+    pub fn node(
+        &self,
+        node: NodeId,
+        addresses: &[IpAddr],
+    ) -> Result<IssuedCertificate, IssuanceError> {
         self.identity(&Principal::Node(node), addresses)
     }
 
     /// Issues a certificate and key for a person or a person's program.
-    pub fn person(&self, role: Role, name: &PersonName) -> Result<IssuedCertificate, IssuanceError> {
+    pub fn person(
+        &self,
+        role: Role,
+        name: &PersonName,
+    ) -> Result<IssuedCertificate, IssuanceError> {
         self.identity(&Principal::Person(role, name.clone()), &[])
     }
 
-    fn identity(&self, holder: &Principal, addresses: &[IpAddr]) -> Result<IssuedCertificate, IssuanceError> {
+    fn identity(
+        &self,
+        holder: &Principal,
+        addresses: &[IpAddr],
+    ) -> Result<IssuedCertificate, IssuanceError> {
         let key = new_key()?;
         Ok(IssuedCertificate {
             certificate: self.certify(&key, holder, addresses)?,
@@ -134,16 +169,23 @@ impl CertificateAuthority {
         let mut params = params_valid_for(HOLDER_DAYS);
         // Two certificates of one key must differ, so that one of them can be withdrawn.
         params.serial_number = Some(new_serial()?);
-        params.distinguished_name.push(DnType::CommonName, format!("{} {holder}", self.cluster));
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("{} {holder}", self.cluster));
         params.subject_alt_names = vec![
             SanType::URI(holder.uri(&self.cluster).try_into()?),
             SanType::DnsName(format!("{}.twinsite.internal", self.cluster).try_into()?),
         ];
-        params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
+        params
+            .subject_alt_names
+            .extend(addresses.iter().copied().map(SanType::IpAddress));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match holder {
             Principal::Node(_) => {
-                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+                vec![
+                    ExtendedKeyUsagePurpose::ServerAuth,
+                    ExtendedKeyUsagePurpose::ClientAuth,
+                ]
             }
             Principal::Person(..) => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
@@ -158,14 +200,19 @@ impl CertificateAuthority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok(IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(IssuedCertificate {
+            certificate: certificate.pem(),
+            key: key.serialize_pem(),
+        })
     }
 }
 
 /// Returns a random 16-byte serial number (RFC 5280). It is positive and never begins with a zero, so its length is fixed.
 fn new_serial() -> Result<SerialNumber, IssuanceError> {
     let mut bytes = [0; 16];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| rcgen::Error::RingUnspecified)?;
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| rcgen::Error::RingUnspecified)?;
     bytes[0] = bytes[0] & 0x7f | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }
@@ -197,36 +244,54 @@ mod tests {
     /// Whether a client of the cluster accepts the certificate as a node's server certificate.
     fn is_verified(authority: &CertificateAuthority, certificate: &str, name: &str) -> bool {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
+        roots
+            .add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap())
+            .unwrap();
         let provider = Arc::new(twinsite_connector::crypto_provider());
-        let verifier =
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+            .build()
+            .unwrap();
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
         let name = ServerName::try_from(name.to_owned()).unwrap();
-        verifier.verify_server_cert(&certificate, &[], &name, &[], UnixTime::now()).is_ok()
+        verifier
+            .verify_server_cert(&certificate, &[], &name, &[], UnixTime::now())
+            .is_ok()
     }
 
     #[test]
     fn a_new_authority_has_a_p384_key_and_nodes_have_p256_keys() {
         let authority = CertificateAuthority::new(&"meet".parse().unwrap()).unwrap();
         let algorithm = |pem: &str| KeyPair::from_pem(pem).unwrap().algorithm();
-        assert_eq!(algorithm(&authority.key_pem()), &rcgen::PKCS_ECDSA_P384_SHA384);
-        assert_eq!(algorithm(&authority.node(NodeId(1), &[]).unwrap().key), &rcgen::PKCS_ECDSA_P256_SHA256);
+        assert_eq!(
+            algorithm(&authority.key_pem()),
+            &rcgen::PKCS_ECDSA_P384_SHA384
+        );
+        assert_eq!(
+            algorithm(&authority.node(NodeId(1), &[]).unwrap().key),
+            &rcgen::PKCS_ECDSA_P256_SHA256
+        );
     }
 
     #[test]
     fn a_stored_p256_authority_still_issues_signs_and_renews() {
         let meet = ClusterName::new("meet").unwrap();
         let former = CertificateAuthority::self_signed(&meet, new_key().unwrap()).unwrap();
-        let loaded = CertificateAuthority::from_pem(&meet, former.pem(), &former.key_pem()).unwrap();
+        let loaded =
+            CertificateAuthority::from_pem(&meet, former.pem(), &former.key_pem()).unwrap();
         let renewed = loaded.renewed().unwrap();
         assert_eq!(renewed.key_pem(), former.key_pem());
         for signing in [&loaded, &renewed] {
             let request = KeyRequest::new().unwrap().request;
-            let joined = signing.sign(&request, &Principal::Node(NodeId(4)), &[]).unwrap();
+            let joined = signing
+                .sign(&request, &Principal::Node(NodeId(4)), &[])
+                .unwrap();
             for certificate in [joined, signing.node(NodeId(2), &[]).unwrap().certificate] {
                 for accepting in [&former, &renewed] {
-                    assert!(is_verified(accepting, &certificate, "meet.twinsite.internal"));
+                    assert!(is_verified(
+                        accepting,
+                        &certificate,
+                        "meet.twinsite.internal"
+                    ));
                 }
             }
         }
@@ -243,12 +308,28 @@ mod tests {
             for name in ["meet.twinsite.internal", "10.1.0.2"] {
                 assert!(is_verified(&first, &identity.certificate, name), "{name}");
             }
-            assert!(!is_verified(&first, &identity.certificate, "other.twinsite.internal"));
+            assert!(!is_verified(
+                &first,
+                &identity.certificate,
+                "other.twinsite.internal"
+            ));
         }
-        let other = CertificateAuthority::new(&meet).unwrap().node(NodeId(2), &at).unwrap();
-        assert!(!is_verified(&first, &other.certificate, "meet.twinsite.internal"));
-        let ada = first.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();
-        assert!(!is_verified(&first, &ada.certificate, "meet.twinsite.internal"), "a person is no server");
+        let other = CertificateAuthority::new(&meet)
+            .unwrap()
+            .node(NodeId(2), &at)
+            .unwrap();
+        assert!(!is_verified(
+            &first,
+            &other.certificate,
+            "meet.twinsite.internal"
+        ));
+        let ada = first
+            .person(Role::Admin, &PersonName::new("ada").unwrap())
+            .unwrap();
+        assert!(
+            !is_verified(&first, &ada.certificate, "meet.twinsite.internal"),
+            "a person is no server"
+        );
     }
 
     #[test]
@@ -260,7 +341,11 @@ mod tests {
         for signing in [&former, &renewed] {
             let node = signing.node(NodeId(2), &[]).unwrap();
             for accepting in [&former, &renewed] {
-                assert!(is_verified(accepting, &node.certificate, "meet.twinsite.internal"));
+                assert!(is_verified(
+                    accepting,
+                    &node.certificate,
+                    "meet.twinsite.internal"
+                ));
             }
         }
     }
@@ -271,11 +356,25 @@ mod tests {
         let authority = CertificateAuthority::new(&meet).unwrap();
         let made = KeyRequest::new().unwrap();
         assert!(!made.request.contains("PRIVATE"));
-        let certificate = authority.sign(&made.request, &Principal::Node(NodeId(2)), &[]).unwrap();
-        assert!(is_verified(&authority, &certificate, "meet.twinsite.internal"));
+        let certificate = authority
+            .sign(&made.request, &Principal::Node(NodeId(2)), &[])
+            .unwrap();
+        assert!(is_verified(
+            &authority,
+            &certificate,
+            "meet.twinsite.internal"
+        ));
         let key = KeyPair::from_pem(&made.key).unwrap();
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
-        assert!(certificate.windows(32).any(|part| key.subject_public_key_info().ends_with(part)));
-        assert!(authority.sign("nonsense", &Principal::Node(NodeId(2)), &[]).is_err());
+        assert!(
+            certificate
+                .windows(32)
+                .any(|part| key.subject_public_key_info().ends_with(part))
+        );
+        assert!(
+            authority
+                .sign("nonsense", &Principal::Node(NodeId(2)), &[])
+                .is_err()
+        );
     }
 }

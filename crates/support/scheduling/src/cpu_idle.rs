@@ -26,7 +26,9 @@ pub struct CpuIdleInhibitor {
 impl CpuIdleInhibitor {
     /// Requests zero latency, if permitted.
     pub fn keep() -> Self {
-        Self { _request: request_zero_latency(LATENCY) }
+        Self {
+            _request: request_zero_latency(LATENCY),
+        }
     }
 }
 

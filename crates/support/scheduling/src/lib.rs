@@ -73,11 +73,15 @@ impl StallMonitor {
         for processor in processors.take(PROCESSORS_MAX) {
             let (stalls, ends) = (Arc::clone(&pulse.stalls), Arc::clone(&pulse.ends));
             let beat = thread::Builder::new().name("pulse".to_owned());
-            pulse.threads.push(beat.spawn(move || monitor_processor(processor, &stalls, &ends))?);
+            pulse
+                .threads
+                .push(beat.spawn(move || monitor_processor(processor, &stalls, &ends))?);
         }
         let (stolen, ends) = (Arc::clone(&pulse.stolen), Arc::clone(&pulse.ends));
         let reader = thread::Builder::new().name("stolen".to_owned());
-        pulse.threads.push(reader.spawn(move || stolen.watch(&ends))?);
+        pulse
+            .threads
+            .push(reader.spawn(move || stolen.watch(&ends))?);
         Ok(pulse)
     }
 
@@ -86,16 +90,31 @@ impl StallMonitor {
     /// second adds up to that.
     pub fn most_lost(&self, from: Instant, to: Instant) -> Duration {
         let stalls = self.stalls.lock();
-        let mut meanwhile: Vec<_> = stalls.iter().filter(|stall| stall.overlaps(from, to)).collect();
+        let mut meanwhile: Vec<_> = stalls
+            .iter()
+            .filter(|stall| stall.overlaps(from, to))
+            .collect();
         meanwhile.sort_unstable_by_key(|stall| stall.from);
         let lost_from = |first: usize| {
             let (first, later) = (meanwhile[first], &meanwhile[first..]);
-            let together = later.iter().take_while(|stall| stall.from < first.from + TOGETHER);
-            together.filter(|stall| stall.processor == first.processor).map(|stall| stall.length()).sum()
+            let together = later
+                .iter()
+                .take_while(|stall| stall.from < first.from + TOGETHER);
+            together
+                .filter(|stall| stall.processor == first.processor)
+                .map(|stall| stall.length())
+                .sum()
         };
-        let stood: Duration = (0..meanwhile.len()).map(lost_from).max().unwrap_or_default();
+        let stood: Duration = (0..meanwhile.len())
+            .map(lost_from)
+            .max()
+            .unwrap_or_default();
         let stolen = self.stolen.most_lost(from, to);
-        stood.max(if stolen < KEPT { Duration::ZERO } else { stolen })
+        stood.max(if stolen < KEPT {
+            Duration::ZERO
+        } else {
+            stolen
+        })
     }
 }
 
@@ -117,7 +136,11 @@ fn monitor_processor(processor: usize, stalls: &Mutex<Vec<Stall>>, ends: &Atomic
     while !ends.load(Ordering::Relaxed) {
         let due = Instant::now() + EVERY;
         thread::sleep(EVERY);
-        let stall = Stall { processor, from: due, to: Instant::now() };
+        let stall = Stall {
+            processor,
+            from: due,
+            to: Instant::now(),
+        };
         if stall.length() >= KEPT {
             let mut stalls = stalls.lock();
             if stalls.len() >= KEPT_MAX {
@@ -135,7 +158,11 @@ mod tests {
     fn most_lost(stalls: &[(usize, u64, u64)], from: u64, to: u64) -> u128 {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
-        let stall = |&(processor, from, to)| Stall { processor, from: at(from), to: at(to) };
+        let stall = |&(processor, from, to)| Stall {
+            processor,
+            from: at(from),
+            to: at(to),
+        };
         let pulse = StallMonitor {
             stalls: Arc::default(),
             stolen: Arc::default(),
@@ -152,13 +179,27 @@ mod tests {
         assert_eq!(most_lost(&stalls, 0, 1_200), 150);
         assert_eq!(most_lost(&stalls, 300, 1_200), 30);
         assert_eq!(most_lost(&stalls, 700, 1_200), 0);
-        assert_eq!(most_lost(&stalls, 1_600, 1_700), 1_000, "it reaches into it");
+        assert_eq!(
+            most_lost(&stalls, 1_600, 1_700),
+            1_000,
+            "it reaches into it"
+        );
     }
 
     #[test]
     fn short_stalls_of_a_processor_add_up_within_half_a_second() {
-        let stalls = [(0, 100, 140), (1, 110, 170), (0, 300, 345), (0, 590, 620), (0, 700, 750)];
-        assert_eq!(most_lost(&stalls, 0, 1_000), 45 + 30 + 50, "from the second on");
+        let stalls = [
+            (0, 100, 140),
+            (1, 110, 170),
+            (0, 300, 345),
+            (0, 590, 620),
+            (0, 700, 750),
+        ];
+        assert_eq!(
+            most_lost(&stalls, 0, 1_000),
+            45 + 30 + 50,
+            "from the second on"
+        );
         assert_eq!(most_lost(&stalls, 0, 650), 40 + 45 + 30);
         assert_eq!(most_lost(&stalls, 0, 200), 60, "the other one's");
     }

@@ -3,8 +3,8 @@
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::gettid;
 use thread_priority::{
-    RealtimeThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy,
-    thread_native_id,
+    RealtimeThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
+    set_thread_priority_and_policy, thread_native_id,
 };
 
 /// Nice values to try if real-time scheduling is not allowed, the best one first.
@@ -34,6 +34,8 @@ pub fn raise_thread_priority() -> Scheduling {
     let thread = Some(gettid());
     let before = getpriority_process(thread).unwrap_or_default();
     let better = NICE.into_iter().filter(|nice| *nice < before);
-    let set = better.into_iter().find(|nice| setpriority_process(thread, *nice).is_ok());
+    let set = better
+        .into_iter()
+        .find(|nice| setpriority_process(thread, *nice).is_ok());
     Scheduling::Nice(set.unwrap_or(before))
 }

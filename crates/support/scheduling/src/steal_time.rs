@@ -30,11 +30,14 @@ pub(crate) struct StealHistory(Mutex<VecDeque<Reading>>);
 impl StealHistory {
     /// Samples the steal time until `ends` is set.
     pub(crate) fn watch(&self, ends: &AtomicBool) {
-        let tick =
-            Duration::from_secs(1) / u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
+        let tick = Duration::from_secs(1)
+            / u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
         while !ends.load(Ordering::Relaxed) {
             let statistics = fs::read_to_string("/proc/stat").unwrap_or_default();
-            self.note(Reading { at: Instant::now(), stolen: parse_steal_time(&statistics, tick) });
+            self.note(Reading {
+                at: Instant::now(),
+                stolen: parse_steal_time(&statistics, tick),
+            });
             thread::sleep(EVERY);
         }
     }
@@ -56,19 +59,34 @@ impl StealHistory {
             .collect();
         let lost_from = |first: usize| {
             let (first, later) = (meanwhile[first], &meanwhile[first..]);
-            let last = later.iter().take_while(|reading| reading.at <= first.at + TOGETHER).last()?;
+            let last = later
+                .iter()
+                .take_while(|reading| reading.at <= first.at + TOGETHER)
+                .last()?;
             let lost = |(before, after): (&Duration, &Duration)| after.saturating_sub(*before);
             first.stolen.iter().zip(&last.stolen).map(lost).max()
         };
-        (0..meanwhile.len()).filter_map(lost_from).max().unwrap_or_default()
+        (0..meanwhile.len())
+            .filter_map(lost_from)
+            .max()
+            .unwrap_or_default()
     }
 }
 
 /// Parses each processor's steal time since boot, in the order of `/proc/stat`.
 fn parse_steal_time(statistics: &str, tick: Duration) -> Vec<Duration> {
-    let processors = statistics.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
-    let ticks = |line: &str| line.split_whitespace().nth(8).and_then(|ticks| ticks.parse::<u32>().ok());
-    processors.take(PROCESSORS_MAX).map(|line| tick * ticks(line).unwrap_or_default()).collect()
+    let processors = statistics
+        .lines()
+        .filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
+    let ticks = |line: &str| {
+        line.split_whitespace()
+            .nth(8)
+            .and_then(|ticks| ticks.parse::<u32>().ok())
+    };
+    processors
+        .take(PROCESSORS_MAX)
+        .map(|line| tick * ticks(line).unwrap_or_default())
+        .collect()
 }
 
 #[cfg(test)]
@@ -79,8 +97,7 @@ mod tests {
 
     #[test]
     fn parses_steal_time_per_processor() {
-        let text =
-            "cpu  9 9 9 9 9 9 9 12 0 0\ncpu0 9 9 9 9 9 9 9 5 0 0\ncpu1 9 9 9 9 9 9 9 7 0 0\nintr 1 2\n";
+        let text = "cpu  9 9 9 9 9 9 9 12 0 0\ncpu0 9 9 9 9 9 9 9 5 0 0\ncpu1 9 9 9 9 9 9 9 7 0 0\nintr 1 2\n";
         assert_eq!(parse_steal_time(text, MS(10)), [MS(50), MS(70)]);
         assert_eq!(
             parse_steal_time("cpu0 1 2 3\n", MS(10)),
@@ -95,13 +112,27 @@ mod tests {
     fn steal_time_adds_up_within_half_a_second() {
         let account = StealHistory::default();
         let zero = Instant::now();
-        for (turn, stolen) in [0, 10, 30, 60, 80, 90, 90, 90, 90, 300].into_iter().enumerate() {
+        for (turn, stolen) in [0, 10, 30, 60, 80, 90, 90, 90, 90, 300]
+            .into_iter()
+            .enumerate()
+        {
             let at = zero + EVERY * u32::try_from(turn).unwrap();
-            account.note(Reading { at, stolen: vec![Duration::ZERO, MS(stolen)] });
+            account.note(Reading {
+                at,
+                stolen: vec![Duration::ZERO, MS(stolen)],
+            });
         }
         assert_eq!(account.most_lost(zero, zero + MS(500)), MS(90));
         assert_eq!(account.most_lost(zero + MS(600), zero + MS(650)), MS(0));
-        assert_eq!(account.most_lost(zero, zero + MS(900)), MS(220), "from the fourth reading on");
-        assert_eq!(account.most_lost(zero + MS(2_000), zero + MS(3_000)), Duration::ZERO, "no line was read");
+        assert_eq!(
+            account.most_lost(zero, zero + MS(900)),
+            MS(220),
+            "from the fourth reading on"
+        );
+        assert_eq!(
+            account.most_lost(zero + MS(2_000), zero + MS(3_000)),
+            Duration::ZERO,
+            "no line was read"
+        );
     }
 }

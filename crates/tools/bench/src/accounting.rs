@@ -8,11 +8,17 @@ use std::{fs, io};
 pub(crate) fn process_tree(root: u32) -> io::Result<BTreeSet<u32>> {
     let mut parents = Vec::new();
     for entry in fs::read_dir("/proc")? {
-        let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
+        let Some(pid) = entry?
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse::<u32>().ok())
+        else {
             continue;
         };
         // Skip processes that have exited meanwhile.
-        let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
+        let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else {
+            continue;
+        };
         if let Some(parent) = parent(&stat) {
             parents.push((pid, parent));
         }
@@ -20,7 +26,10 @@ pub(crate) fn process_tree(root: u32) -> io::Result<BTreeSet<u32>> {
     let mut family = BTreeSet::from([root]);
     loop {
         let before = family.len();
-        let children = parents.iter().filter(|(_, parent)| family.contains(parent)).map(|(pid, _)| *pid);
+        let children = parents
+            .iter()
+            .filter(|(_, parent)| family.contains(parent))
+            .map(|(pid, _)| *pid);
         let children: Vec<_> = children.collect();
         family.extend(children);
         if family.len() == before {
@@ -31,12 +40,20 @@ pub(crate) fn process_tree(root: u32) -> io::Result<BTreeSet<u32>> {
 
 /// Parses the parent PID. It follows the state field, after a name that may contain any character.
 fn parent(stat: &str) -> Option<u32> {
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+    stat.rsplit_once(')')?
+        .1
+        .split_whitespace()
+        .nth(1)?
+        .parse()
+        .ok()
 }
 
 /// Returns the CPU time (user and system) of all threads of these processes.
 pub(crate) fn cpu_time(processes: &BTreeSet<u32>) -> Duration {
-    let threads = processes.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten();
+    let threads = processes
+        .iter()
+        .filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok())
+        .flatten();
     let times = threads.flatten().filter_map(|thread| {
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         text.split_whitespace().next()?.parse::<u64>().ok()
@@ -47,9 +64,16 @@ pub(crate) fn cpu_time(processes: &BTreeSet<u32>) -> Duration {
 /// Returns the CPU time of all exited children of this process.
 pub(crate) fn ended_children() -> io::Result<Duration> {
     let stat = fs::read_to_string("/proc/self/stat")?;
-    let fields = stat.rsplit_once(')').map(|(_, fields)| fields.split_whitespace()).into_iter().flatten();
+    let fields = stat
+        .rsplit_once(')')
+        .map(|(_, fields)| fields.split_whitespace())
+        .into_iter()
+        .flatten();
     // `cutime` and `cstime` of proc_pid_stat(5), in hundredths of a second on every Linux.
-    let ticks = fields.skip(13).take(2).filter_map(|ticks| ticks.parse::<u64>().ok());
+    let ticks = fields
+        .skip(13)
+        .take(2)
+        .filter_map(|ticks| ticks.parse::<u64>().ok());
     Ok(Duration::from_millis(10 * ticks.sum::<u64>()))
 }
 
@@ -97,7 +121,13 @@ mod tests {
     fn the_time_of_a_child_counts_when_it_has_ended() {
         let before = ended_children().unwrap();
         let busy = "i=0; while [ $i -lt 200000 ]; do i=$((i+1)); done";
-        assert!(Command::new("sh").args(["-c", busy]).status().unwrap().success());
+        assert!(
+            Command::new("sh")
+                .args(["-c", busy])
+                .status()
+                .unwrap()
+                .success()
+        );
         assert!(ended_children().unwrap() > before);
     }
 
@@ -107,7 +137,10 @@ mod tests {
         // The sum falls when the thread of another test ends.
         let (before, began) = (cpu_time(&own), Instant::now());
         while cpu_time(&own) <= before {
-            assert!(began.elapsed() < Duration::from_mins(1), "the time stays at {before:?}");
+            assert!(
+                began.elapsed() < Duration::from_mins(1),
+                "the time stays at {before:?}"
+            );
         }
         assert!(memory(&own) > 100 * 1024);
     }

@@ -42,7 +42,10 @@ impl Case {
     const fn has_floor(self) -> bool {
         !matches!(
             self.what,
-            Workload::Requests(Requests { speaks: ClientProtocol::Http2, .. }) | Workload::Idle { .. }
+            Workload::Requests(Requests {
+                speaks: ClientProtocol::Http2,
+                ..
+            }) | Workload::Idle { .. }
         )
     }
 }
@@ -118,38 +121,67 @@ pub(crate) const CASES: [Case; 19] = [
     Case {
         name: "ws-64",
         says: "WebSocket message of 64 bytes",
-        what: Workload::Messages { bytes: 64, connections: 64, tls: false },
+        what: Workload::Messages {
+            bytes: 64,
+            connections: 64,
+            tls: false,
+        },
     },
     Case {
         name: "ws-16k",
         says: "WebSocket message of 16 KiB",
-        what: Workload::Messages { bytes: 16 * 1024, connections: 16, tls: false },
+        what: Workload::Messages {
+            bytes: 16 * 1024,
+            connections: 16,
+            tls: false,
+        },
     },
     Case {
         name: "ws-64-tls",
         says: "WebSocket message of 64 bytes, TLS 1.3",
-        what: Workload::Messages { bytes: 64, connections: 64, tls: true },
+        what: Workload::Messages {
+            bytes: 64,
+            connections: 64,
+            tls: true,
+        },
     },
-    Case { name: "ws-open", says: "opening a WebSocket", what: Workload::Open(5_000) },
+    Case {
+        name: "ws-open",
+        says: "opening a WebSocket",
+        what: Workload::Open(5_000),
+    },
     Case {
         name: "ws-idle-5000",
         says: "memory of an idle WebSocket, of 5,000",
-        what: Workload::Idle { connections: 5_000, tls: false },
+        what: Workload::Idle {
+            connections: 5_000,
+            tls: false,
+        },
     },
     Case {
         name: "ws-idle-9000",
         says: "memory of an idle WebSocket, of 9,000",
-        what: Workload::Idle { connections: 9_000, tls: false },
+        what: Workload::Idle {
+            connections: 9_000,
+            tls: false,
+        },
     },
     Case {
         name: "ws-idle-5000-tls",
         says: "memory of an idle WebSocket, of 5,000, TLS 1.3",
-        what: Workload::Idle { connections: 5_000, tls: true },
+        what: Workload::Idle {
+            connections: 5_000,
+            tls: true,
+        },
     },
     Case {
         name: "tcp-64",
         says: "TCP route: message of 64 bytes",
-        what: Workload::Messages { bytes: 64, connections: 64, tls: false },
+        what: Workload::Messages {
+            bytes: 64,
+            connections: 64,
+            tls: false,
+        },
     },
     Case {
         name: "tcp-10m",
@@ -159,12 +191,19 @@ pub(crate) const CASES: [Case; 19] = [
     Case {
         name: "tcp-idle-5000",
         says: "TCP route: memory of an idle connection, of 5,000",
-        what: Workload::Idle { connections: 5_000, tls: false },
+        what: Workload::Idle {
+            connections: 5_000,
+            tls: false,
+        },
     },
 ];
 
 const fn requests(path: &'static str, connections: u32, speaks: ClientProtocol) -> Requests {
-    Requests { path, connections, speaks }
+    Requests {
+        path,
+        connections,
+        speaks,
+    }
 }
 
 /// One measurement.
@@ -191,7 +230,8 @@ impl fmt::Display for ProxyMeasurement {
             Some(bytes) => write!(f, ", {bytes} bytes for a connection")?,
             None => write!(f, ", {:.0} a second", self.per_second)?,
         }
-        self.p99_us.map_or(Ok(()), |p99| write!(f, ", p99 {p99} us"))
+        self.p99_us
+            .map_or(Ok(()), |p99| write!(f, ", p99 {p99} us"))
     }
 }
 
@@ -204,7 +244,10 @@ pub(crate) fn measure(
     places: &ListenAddresses,
     lasts: Duration,
 ) -> Result<ProxyMeasurement, BenchError> {
-    let places = &ListenAddresses { is_tcp: case.is_tcp(), ..places.clone() };
+    let places = &ListenAddresses {
+        is_tcp: case.is_tcp(),
+        ..places.clone()
+    };
     let running = ProxyProcess::start(peer, programs, places, folder)?;
     let processes = running.processes()?;
     let before = cpu_time(&processes);
@@ -216,7 +259,12 @@ pub(crate) fn measure(
         if failed == 0 && of > 0 {
             return Ok(());
         }
-        Err(BenchError::Failures { proxy: peer.to_string(), case: case.name.to_owned(), failed, of })
+        Err(BenchError::Failures {
+            proxy: peer.to_string(),
+            case: case.name.to_owned(),
+            failed,
+            of,
+        })
     };
     match case.what {
         Workload::Requests(requests) => {
@@ -238,8 +286,19 @@ pub(crate) fn measure(
             let used = cpu_time(&processes).saturating_sub(before);
             let cpu_us = used.as_secs_f64() * 1e6 / answered.good.max(1) as f64;
             check(answered.bad, answered.good + answered.bad)?;
-            let LoadResult { per_second, p50_us, p99_us, .. } = answered;
-            Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
+            let LoadResult {
+                per_second,
+                p50_us,
+                p99_us,
+                ..
+            } = answered;
+            Ok(ProxyMeasurement {
+                cpu_us,
+                per_second,
+                p50_us,
+                p99_us,
+                memory: None,
+            })
         }
         Workload::Handshakes(key_exchange) => {
             let mut arguments = vec![lasts.as_secs().to_string()];
@@ -250,11 +309,22 @@ pub(crate) fn measure(
             check(shaken.lost, shaken.good)?;
             let per_second = shaken.good as f64 / shaken.seconds;
             let (p50_us, p99_us) = (Some(shaken.p50_us), Some(shaken.p99_us));
-            Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
+            Ok(ProxyMeasurement {
+                cpu_us,
+                per_second,
+                p50_us,
+                p99_us,
+                memory: None,
+            })
         }
-        Workload::Messages { bytes, connections, tls } => {
-            let mut arguments =
-                [connections, bytes, lasts.as_secs() as usize].map(|number| number.to_string()).to_vec();
+        Workload::Messages {
+            bytes,
+            connections,
+            tls,
+        } => {
+            let mut arguments = [connections, bytes, lasts.as_secs() as usize]
+                .map(|number| number.to_string())
+                .to_vec();
             arguments.extend(tls.then(|| "--tls".to_owned()));
             let mut generator = Generator::start("echo", places, &arguments)?;
             let echoed: EchoResult = generator.line(lasts)?;
@@ -262,14 +332,26 @@ pub(crate) fn measure(
             check(echoed.lost, echoed.good)?;
             let per_second = echoed.good as f64 / echoed.seconds;
             let (p50_us, p99_us) = (Some(echoed.p50_us), Some(echoed.p99_us));
-            Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
+            Ok(ProxyMeasurement {
+                cpu_us,
+                per_second,
+                p50_us,
+                p99_us,
+                memory: None,
+            })
         }
         Workload::Open(connections) => {
             let began = Instant::now();
             let mut generator = Generator::start("idle", places, &[connections.to_string()])?;
             let open: u64 = generator.line(lasts)?;
             let per_second = open as f64 / began.elapsed().as_secs_f64();
-            Ok(ProxyMeasurement { cpu_us: per(open), per_second, p50_us: None, p99_us: None, memory: None })
+            Ok(ProxyMeasurement {
+                cpu_us: per(open),
+                per_second,
+                p50_us: None,
+                p99_us: None,
+                memory: None,
+            })
         }
         Workload::Idle { connections, tls } => {
             let empty = memory(&processes);
@@ -281,7 +363,13 @@ pub(crate) fn measure(
             // Let the proxy free the memory that only the handshakes needed.
             std::thread::sleep(Duration::from_secs(1));
             let memory = memory(&processes).saturating_sub(empty) / open.max(1) as u64;
-            Ok(ProxyMeasurement { cpu_us, per_second: 0.0, p50_us: None, p99_us: None, memory: Some(memory) })
+            Ok(ProxyMeasurement {
+                cpu_us,
+                per_second: 0.0,
+                p50_us: None,
+                p99_us: None,
+                memory: Some(memory),
+            })
         }
     }
 }
@@ -295,16 +383,27 @@ impl Generator {
         places: &ListenAddresses,
         arguments: &[String],
     ) -> Result<Self, BenchError> {
-        let start = |source| BenchError::Start { program: role.to_owned(), source };
+        let start = |source| BenchError::Start {
+            program: role.to_owned(),
+            source,
+        };
         let mut command = Command::new("taskset");
-        command.args(["--cpu-list", OTHER_PROCESSOR]).arg(std::env::current_exe().map_err(start)?).arg(role);
+        command
+            .args(["--cpu-list", OTHER_PROCESSOR])
+            .arg(std::env::current_exe().map_err(start)?)
+            .arg(role);
         if role == "upstream" {
             command.args(places.upstreams.map(|one| one.to_string()));
         } else {
-            let by_tls = role == "handshakes" || arguments.iter().any(|argument| argument == "--tls");
+            let by_tls =
+                role == "handshakes" || arguments.iter().any(|argument| argument == "--tls");
             command.arg(if by_tls { places.tls() } else { places.proxy }.to_string());
         }
-        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         Ok(Self(command.spawn().map_err(start)?))
     }
 
@@ -315,9 +414,13 @@ impl Generator {
             // The child's own deadlines come first, because it can name the cause.
             let limit = Timespec::try_from(lasts + 4 * MARGIN).ok();
             if poll(&mut [PollFd::new(out, PollFlags::IN)], limit.as_ref()) == Ok(0) {
-                return Err(BenchError::TimedOut("the result of a load generator".to_owned()));
+                return Err(BenchError::TimedOut(
+                    "the result of a load generator".to_owned(),
+                ));
             }
-            BufReader::new(out).read_line(&mut line).map_err(BenchError::io("generator"))?;
+            BufReader::new(out)
+                .read_line(&mut line)
+                .map_err(BenchError::io("generator"))?;
         }
         serde_json::from_str(&line).map_err(|_| {
             let mut why = String::new();
@@ -325,7 +428,10 @@ impl Generator {
                 // Its stderr is the only diagnostic available.
                 error.read_to_string(&mut why).ok();
             }
-            BenchError::Load { program: "generator".to_owned(), why: why.trim().to_owned() }
+            BenchError::Load {
+                program: "generator".to_owned(),
+                why: why.trim().to_owned(),
+            }
         })
     }
 }

@@ -12,7 +12,11 @@ const CODE_KILLED: i32 = 137;
 /// Returns a command with the same program and arguments, which is killed after `limit`.
 fn limited(command: &Command, limit: Duration) -> Command {
     let mut limited = Command::new("timeout");
-    limited.args(["--foreground", "--signal=KILL", &limit.as_secs_f64().to_string()]);
+    limited.args([
+        "--foreground",
+        "--signal=KILL",
+        &limit.as_secs_f64().to_string(),
+    ]);
     limited.arg(command.get_program()).args(command.get_args());
     limited
 }
@@ -20,10 +24,15 @@ fn limited(command: &Command, limit: Duration) -> Command {
 /// Runs a program to its end, or kills it after `limit`.
 pub(crate) fn output(name: &str, command: &Command, limit: Duration) -> Result<Output, BenchError> {
     let output = limited(command, limit).output();
-    let output = output.map_err(|source| BenchError::Start { program: "timeout".to_owned(), source })?;
+    let output = output.map_err(|source| BenchError::Start {
+        program: "timeout".to_owned(),
+        source,
+    })?;
     // Older versions of `timeout` exit with 124 also after a kill.
     if matches!(output.status.code(), Some(124 | CODE_KILLED)) {
-        return Err(BenchError::TimedOut(format!("the end of {name}, after {limit:?}")));
+        return Err(BenchError::TimedOut(format!(
+            "the end of {name}, after {limit:?}"
+        )));
     }
     Ok(output)
 }
@@ -34,7 +43,15 @@ mod tests {
 
     #[test]
     fn a_hanging_program_is_ended_and_named() {
-        let error = output("sleep", Command::new("sleep").arg("30"), Duration::from_millis(50)).unwrap_err();
-        assert_eq!(error.to_string(), "timed out waiting for the end of sleep, after 50ms");
+        let error = output(
+            "sleep",
+            Command::new("sleep").arg("30"),
+            Duration::from_millis(50),
+        )
+        .unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "timed out waiting for the end of sleep, after 50ms"
+        );
     }
 }

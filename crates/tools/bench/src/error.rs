@@ -9,8 +9,14 @@ pub(crate) enum BenchError {
     #[error("cannot start {program}: {source}; is it installed?")]
     Start { program: String, source: io::Error },
     /// A proxy did not become ready.
-    #[error("{proxy} exited or gave no valid response within {seconds} s; last log line: {last_line}")]
-    NotReady { proxy: String, seconds: u64, last_line: String },
+    #[error(
+        "{proxy} exited or gave no valid response within {seconds} s; last log line: {last_line}"
+    )]
+    NotReady {
+        proxy: String,
+        seconds: u64,
+        last_line: String,
+    },
     /// A load generator failed.
     #[error("{program} failed: {why}")]
     Load { program: String, why: String },
@@ -19,7 +25,12 @@ pub(crate) enum BenchError {
     Io { what: String, source: io::Error },
     /// Some requests failed, so the measurement is invalid.
     #[error("{proxy}, {case}: {failed} of {of} requests failed")]
-    Failures { proxy: String, case: String, failed: u64, of: u64 },
+    Failures {
+        proxy: String,
+        case: String,
+        failed: u64,
+        of: u64,
+    },
     /// The report is incomplete.
     #[error("{0} of the measurements failed; see the lines above")]
     NotAll(u32),

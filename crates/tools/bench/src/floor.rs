@@ -41,8 +41,14 @@ struct Floor {
 /// Serves until the process ends.
 pub(crate) fn serve(options: &FloorOptions) -> io::Result<()> {
     let config = Arc::new(tls_config(&options.identity).map_err(io::Error::other)?);
-    let floor = Floor { epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?, upstream: options.upstream };
-    let listeners = [TcpListener::bind(options.plain)?, TcpListener::bind(options.tls)?];
+    let floor = Floor {
+        epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
+        upstream: options.upstream,
+    };
+    let listeners = [
+        TcpListener::bind(options.plain)?,
+        TcpListener::bind(options.tls)?,
+    ];
     for (key, listener) in listeners.iter().enumerate() {
         listener.set_nonblocking(true)?;
         rustix::net::sockopt::set_tcp_nodelay(listener, true)?;
@@ -56,9 +62,13 @@ pub(crate) fn serve(options: &FloorOptions) -> io::Result<()> {
             let key = data.u64() as usize;
             if let Some(listener) = listeners.get(key) {
                 while let Ok((client, _)) = listener.accept() {
-                    let tls = (key == 1).then(|| ServerConnection::new(Arc::clone(&config)).map(Box::new));
-                    let pair =
-                        Pair { client, tls: tls.transpose().map_err(io::Error::other)?, upstream: None };
+                    let tls = (key == 1)
+                        .then(|| ServerConnection::new(Arc::clone(&config)).map(Box::new));
+                    let pair = Pair {
+                        client,
+                        tls: tls.transpose().map_err(io::Error::other)?,
+                        upstream: None,
+                    };
                     let index = pair.index();
                     floor.watch(&pair.client, 2 * index)?;
                     pairs.resize_with(pairs.len().max(index + 1), || None);
@@ -66,25 +76,39 @@ pub(crate) fn serve(options: &FloorOptions) -> io::Result<()> {
                 }
             } else {
                 let is_closing = flags.contains(EventFlags::RDHUP);
-                pairs[key / 2]
-                    .take_if(|pair| floor.copy(pair, key % 2 == 1, is_closing, &mut buffer).is_err());
+                pairs[key / 2].take_if(|pair| {
+                    floor
+                        .copy(pair, key % 2 == 1, is_closing, &mut buffer)
+                        .is_err()
+                });
             }
         }
     }
 }
 
 fn tls_config(identity: &Path) -> Result<ServerConfig, Box<dyn std::error::Error + Send + Sync>> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
-    let (chain, key) =
-        (vec![CertificateDer::from_pem_file(identity)?], PrivateKeyDer::from_pem_file(identity)?);
-    Ok(builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_single_cert(chain, key)?)
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
+    let (chain, key) = (
+        vec![CertificateDer::from_pem_file(identity)?],
+        PrivateKeyDer::from_pem_file(identity)?,
+    );
+    Ok(builder
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, key)?)
 }
 
 impl Floor {
     /// The listeners have the keys 0 and 1. A client has twice its index, and its upstream one more.
     fn watch(&self, socket: impl AsFd, key: usize) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::RDHUP | EventFlags::ET;
-        Ok(epoll::add(&self.epoll, socket, EventData::new_u64(key as u64), flags)?)
+        Ok(epoll::add(
+            &self.epoll,
+            socket,
+            EventData::new_u64(key as u64),
+            flags,
+        )?)
     }
 
     /// Copies all waiting bytes of one side. The end of its stream is an error.
@@ -96,7 +120,11 @@ impl Floor {
         buffer: &mut [u8],
     ) -> io::Result<()> {
         loop {
-            let Some(source) = (if is_response { pair.upstream.as_ref() } else { Some(&pair.client) }) else {
+            let Some(source) = (if is_response {
+                pair.upstream.as_ref()
+            } else {
+                Some(&pair.client)
+            }) else {
                 return Ok(());
             };
             let count = match recv(source, &mut *buffer, RecvFlags::DONTWAIT) {
@@ -126,7 +154,9 @@ impl Floor {
             self.watch(&*upstream, key)?;
             upstream.write_all(bytes)
         };
-        let Some(tls) = &mut pair.tls else { return send(bytes) };
+        let Some(tls) = &mut pair.tls else {
+            return send(bytes);
+        };
         while !bytes.is_empty() && tls.read_tls(&mut bytes)? > 0 {
             tls.process_new_packets().map_err(io::Error::other)?;
             let mut reader = tls.reader();
@@ -145,7 +175,9 @@ impl Pair {
     }
 
     fn respond(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return self.client.write_all(bytes) };
+        let Some(tls) = &mut self.tls else {
+            return self.client.write_all(bytes);
+        };
         tls.set_buffer_limit(None);
         tls.writer().write_all(bytes)?;
         self.flush()

@@ -54,13 +54,19 @@ pub(crate) fn at_a_rate(
     per_second: f64,
     folder: &Path,
 ) -> Result<LoadResult, BenchError> {
-    let each = format!("{:.0}", (per_second / f64::from(requests.connections)).max(1.0));
+    let each = format!(
+        "{:.0}",
+        (per_second / f64::from(requests.connections)).max(1.0)
+    );
     let log = folder.join("h2load.log");
     // Remove the log of an earlier run, or it would be read again.
     std::fs::remove_file(&log).ok();
     let mut answered = run(requests, places, lasts, Some((each, &log)))?;
     let text = std::fs::read_to_string(&log).map_err(BenchError::io(log.display().to_string()))?;
-    let mut times: Vec<u64> = text.lines().filter_map(|line| line.split('\t').nth(2)?.parse().ok()).collect();
+    let mut times: Vec<u64> = text
+        .lines()
+        .filter_map(|line| line.split('\t').nth(2)?.parse().ok())
+        .collect();
     times.sort_unstable();
     let at = |percent| times.get(times.len() * percent / 100).copied();
     (answered.p50_us, answered.p99_us) = (at(50), at(99));
@@ -85,16 +91,23 @@ fn run(
         "--h1"
     });
     if let Some((each, log)) = paced {
-        command.arg(format!("--rps={each}")).arg(format!("--log-file={}", log.display()));
+        command
+            .arg(format!("--rps={each}"))
+            .arg(format!("--log-file={}", log.display()));
     }
     command.arg(format!("--clients={}", requests.connections));
     command.arg(format!("--duration={}", lasts.as_secs().max(1)));
     command.arg(format!("{scheme}://{at}{}", requests.path));
-    let failed = |why: String| BenchError::Load { program: "h2load".to_owned(), why };
+    let failed = |why: String| BenchError::Load {
+        program: "h2load".to_owned(),
+        why,
+    };
     let output = deadline::output("h2load", &command, lasts + deadline::MARGIN)?;
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
-        return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+        return Err(failed(
+            String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        ));
     }
     parse_output(&text).ok_or_else(|| failed(format!("unexpected output: {text}")))
 }
@@ -102,11 +115,22 @@ fn run(
 /// Parses the output of `h2load`: `finished in 5.00s, 12345.60 req/s, 1.2MB/s` and `requests: 9 total, 9
 /// started, 9 done, 8 succeeded, 1 failed, ...`.
 fn parse_output(text: &str) -> Option<LoadResult> {
-    let finished = text.lines().find_map(|line| line.strip_prefix("finished in "))?;
-    let per_second = finished.split(", ").nth(1)?.strip_suffix(" req/s")?.parse().ok()?;
-    let requests = text.lines().find_map(|line| line.strip_prefix("requests: "))?;
+    let finished = text
+        .lines()
+        .find_map(|line| line.strip_prefix("finished in "))?;
+    let per_second = finished
+        .split(", ")
+        .nth(1)?
+        .strip_suffix(" req/s")?
+        .parse()
+        .ok()?;
+    let requests = text
+        .lines()
+        .find_map(|line| line.strip_prefix("requests: "))?;
     let number = |word: &str| -> Option<u64> {
-        requests.split(", ").find_map(|part| part.strip_suffix(word)?.trim().parse().ok())
+        requests
+            .split(", ")
+            .find_map(|part| part.strip_suffix(word)?.trim().parse().ok())
     };
     Some(LoadResult {
         good: number("succeeded")?,
@@ -129,7 +153,13 @@ mod tests {
         let (p50_us, p99_us) = (None, None);
         assert_eq!(
             parse_output(text),
-            Some(LoadResult { good: 175_060, bad: 2, per_second: 35_012.4, p50_us, p99_us })
+            Some(LoadResult {
+                good: 175_060,
+                bad: 2,
+                per_second: 35_012.4,
+                p50_us,
+                p99_us
+            })
         );
         assert_eq!(parse_output("nothing"), None);
     }

@@ -29,7 +29,9 @@ impl LossOptions {
 
 /// Prints a row for each loss.
 pub(crate) fn run(options: &LossOptions) -> Result<(), BenchError> {
-    anstream::println!("| loss | minutes | moves | interruptions | elections |\n|---:|---:|---:|---:|---:|");
+    anstream::println!(
+        "| loss | minutes | moves | interruptions | elections |\n|---:|---:|---:|---:|---:|"
+    );
     for percent in &options.percent {
         let duration = Duration::from_mins(options.minutes.into());
         let found = simulate_loss(options.seed, Profile::Region, 10 * percent, duration)

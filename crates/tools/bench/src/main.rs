@@ -165,8 +165,10 @@ impl Comparison {
         let json = serde_json::to_string_pretty(report)
             .map_err(|error| BenchError::io("the report")(error.into()))?;
         if let (Some(folder), Some(machine)) = (&self.keep, &self.machine) {
-            let command =
-                format!("cargo xtask bench proxy -- --rounds {} --seconds {}", self.rounds, self.seconds);
+            let command = format!(
+                "cargo xtask bench proxy -- --rounds {} --seconds {}",
+                self.rounds, self.seconds
+            );
             ResultFolder::new(Some(folder), "proxy")
                 .write(&[("json", &json), ("md", &report.summary(&command, machine))])?;
         }
@@ -181,11 +183,21 @@ fn main() -> ExitCode {
             anstream::println!("{}", expected.as_secs());
             return ExitCode::SUCCESS;
         }
-        anstream::eprintln!("expected duration: about {} min", expected.as_secs().div_ceil(60));
+        anstream::eprintln!(
+            "expected duration: about {} min",
+            expected.as_secs().div_ceil(60)
+        );
     }
     // The children inherit this limit.
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .ok();
     let ended = match command {
         Command::Proxy(comparison) => compare(&comparison),
         Command::Redis(comparison) => redis::compare(&comparison),
@@ -195,20 +207,35 @@ fn main() -> ExitCode {
         Command::Soak(options) => soak::run(&options),
         Command::Year(options) => year::run(&options),
         Command::Loss(options) => loss::run(&options),
-        Command::Upstream { addresses } => upstream::serve(&addresses).map_err(BenchError::io("upstream")),
-        Command::Echo { at, connections, bytes, seconds, tls } => {
-            sockets::echo(at, tls, connections, bytes, Duration::from_secs(seconds))
-                .map_err(BenchError::io("echo"))
+        Command::Upstream { addresses } => {
+            upstream::serve(&addresses).map_err(BenchError::io("upstream"))
         }
-        Command::Handshakes { at, seconds, x25519 } => {
-            let key_exchange =
-                if x25519 { sockets::KeyExchange::X25519 } else { sockets::KeyExchange::Browser };
+        Command::Echo {
+            at,
+            connections,
+            bytes,
+            seconds,
+            tls,
+        } => sockets::echo(at, tls, connections, bytes, Duration::from_secs(seconds))
+            .map_err(BenchError::io("echo")),
+        Command::Handshakes {
+            at,
+            seconds,
+            x25519,
+        } => {
+            let key_exchange = if x25519 {
+                sockets::KeyExchange::X25519
+            } else {
+                sockets::KeyExchange::Browser
+            };
             sockets::handshakes(at, key_exchange, Duration::from_secs(seconds))
                 .map_err(BenchError::io("handshakes"))
         }
-        Command::Idle { at, connections, tls } => {
-            sockets::idle(at, tls, connections).map_err(BenchError::io("idle"))
-        }
+        Command::Idle {
+            at,
+            connections,
+            tls,
+        } => sockets::idle(at, tls, connections).map_err(BenchError::io("idle")),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -228,7 +255,11 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let _upstreams = Generator::start("upstream", &places, &[])?;
     let (mut report, mut failed) = (Report::default(), 0);
     // A proxy that cannot run stops the benchmark before its first measurement.
-    for proxy in comparison.selection(0).map(|(_, proxy)| proxy).collect::<BTreeSet<_>>() {
+    for proxy in comparison
+        .selection(0)
+        .map(|(_, proxy)| proxy)
+        .collect::<BTreeSet<_>>()
+    {
         report.versions.extend(programs.version(proxy).transpose()?);
         ProxyProcess::start(proxy, programs, &places, folder)?;
     }
@@ -236,8 +267,19 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     anstream::eprintln!("{}", report.versions.join(", "));
     for round in 1..=comparison.rounds {
         for (case, peer) in comparison.selection(round) {
-            anstream::eprint!("round {round}/{}: {} {peer}: ", comparison.rounds, case.name);
-            match measure(case, peer, programs, folder, &places, Duration::from_secs(comparison.seconds)) {
+            anstream::eprint!(
+                "round {round}/{}: {} {peer}: ",
+                comparison.rounds,
+                case.name
+            );
+            match measure(
+                case,
+                peer,
+                programs,
+                folder,
+                &places,
+                Duration::from_secs(comparison.seconds),
+            ) {
                 Ok(measured) => {
                     anstream::eprintln!("{measured}");
                     report.note(case.name, peer, measured);
@@ -256,17 +298,28 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     } else {
         anstream::print!("{}", report.table());
     }
-    if failed > 0 { Err(BenchError::NotAll(failed)) } else { Ok(()) }
+    if failed > 0 {
+        Err(BenchError::NotAll(failed))
+    } else {
+        Ok(())
+    }
 }
 
 /// Finds free ports: two for the proxy, three for the upstreams, and three for twinsite's other listeners.
 fn free_addresses() -> Result<ListenAddresses, BenchError> {
     let public = Ipv4Addr::new(127, 0, 0, 10);
-    let free = |port| [Ipv4Addr::LOCALHOST, public].iter().all(|ip| TcpListener::bind((*ip, port)).is_ok());
+    let free = |port| {
+        [Ipv4Addr::LOCALHOST, public]
+            .iter()
+            .all(|ip| TcpListener::bind((*ip, port)).is_ok())
+    };
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut blocks = (0..100).map(|block| 21_000 + 10 * block).filter(|first| (*first..*first + 8).all(free));
-    let first: u16 =
-        blocks.next().ok_or_else(|| BenchError::io("ports")(std::io::ErrorKind::AddrInUse.into()))?;
+    let mut blocks = (0..100)
+        .map(|block| 21_000 + 10 * block)
+        .filter(|first| (*first..*first + 8).all(free));
+    let first: u16 = blocks
+        .next()
+        .ok_or_else(|| BenchError::io("ports")(std::io::ErrorKind::AddrInUse.into()))?;
     Ok(ListenAddresses {
         is_tcp: false,
         proxy: (public, first).into(),

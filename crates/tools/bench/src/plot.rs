@@ -35,18 +35,41 @@ pub(crate) fn svg(rows: &[Vec<Chart>]) -> String {
     for (row, charts) in rows.iter().enumerate() {
         for (column, chart) in charts.iter().enumerate() {
             let (x, y) = (WIDTH * column as f64, HEIGHT * row as f64);
-            writeln!(text, "<g transform=\"translate({x} {y})\">{}</g>", draw(chart)).ok();
+            writeln!(
+                text,
+                "<g transform=\"translate({x} {y})\">{}</g>",
+                draw(chart)
+            )
+            .ok();
         }
     }
-    let legend = rows.iter().flatten().take(1).flat_map(|chart| &chart.lines).zip(COLOURS).zip(0..);
-    for ((Line { name, .. }, colour), place) in legend.filter(|((line, _), _)| !line.name.is_empty()) {
+    let legend = rows
+        .iter()
+        .flatten()
+        .take(1)
+        .flat_map(|chart| &chart.lines)
+        .zip(COLOURS)
+        .zip(0..);
+    for ((Line { name, .. }, colour), place) in
+        legend.filter(|((line, _), _)| !line.name.is_empty())
+    {
         let (x, y) = (LEFT + 110.0 * f64::from(place), height - 6.0);
-        writeln!(text, "<text x=\"{x}\" y=\"{y}\" fill=\"{colour}\">\u{25cf} {name}</text>").ok();
+        writeln!(
+            text,
+            "<text x=\"{x}\" y=\"{y}\" fill=\"{colour}\">\u{25cf} {name}</text>"
+        )
+        .ok();
     }
     text + "</svg>\n"
 }
 
-fn draw(Chart { title, x_label, lines }: &Chart) -> String {
+fn draw(
+    Chart {
+        title,
+        x_label,
+        lines,
+    }: &Chart,
+) -> String {
     let points = || lines.iter().flat_map(|line| &line.points);
     let x_max = points().map(|point| point.0).fold(1.0, f64::max);
     let y_max = round_up(points().map(|point| point.1).fold(1.0, f64::max));
@@ -60,9 +83,18 @@ fn draw(Chart { title, x_label, lines }: &Chart) -> String {
         bottom + 14.0,
     );
     for (line, colour) in lines.iter().zip(COLOURS) {
-        let place =
-            |(x, y): &(f64, f64)| (LEFT + x / x_max * (right - LEFT), bottom - y / y_max * (bottom - TOP));
-        let path: Vec<_> = line.points.iter().map(place).map(|(x, y)| format!("{x:.0},{y:.1}")).collect();
+        let place = |(x, y): &(f64, f64)| {
+            (
+                LEFT + x / x_max * (right - LEFT),
+                bottom - y / y_max * (bottom - TOP),
+            )
+        };
+        let path: Vec<_> = line
+            .points
+            .iter()
+            .map(place)
+            .map(|(x, y)| format!("{x:.0},{y:.1}"))
+            .collect();
         write!(
             text,
             "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\"/>",
@@ -70,7 +102,11 @@ fn draw(Chart { title, x_label, lines }: &Chart) -> String {
         )
         .ok();
         for (x, y) in line.points.iter().map(place).filter(|_| path.len() < 10) {
-            write!(text, "<circle cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"2.5\" fill=\"{colour}\"/>").ok();
+            write!(
+                text,
+                "<circle cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"2.5\" fill=\"{colour}\"/>"
+            )
+            .ok();
         }
     }
     text
@@ -88,13 +124,21 @@ mod tests {
 
     #[test]
     fn a_line_spans_axes_that_begin_at_zero() {
-        let line = Line { name: "gra-1".to_owned(), points: vec![(0.0, 0.0), (120.0, 35.0)] };
+        let line = Line {
+            name: "gra-1".to_owned(),
+            points: vec![(0.0, 0.0), (120.0, 35.0)],
+        };
         let picture = svg(&[vec![Chart {
             title: "memory".to_owned(),
             x_label: "minutes".to_owned(),
             lines: vec![line],
         }]]);
-        for part in ["points=\"44,126.0 236,38.5\"", ">40</text>", ">120 minutes<", " gra-1<"] {
+        for part in [
+            "points=\"44,126.0 236,38.5\"",
+            ">40</text>",
+            ">120 minutes<",
+            " gra-1<",
+        ] {
             assert!(picture.contains(part), "{part}: {picture}");
         }
     }

@@ -36,17 +36,29 @@ impl Programs {
 }
 
 /// Runs a program, and returns its name with its version and TLS library.
-pub(crate) fn version(name: &str, program: impl AsRef<Path>, option: &str) -> Result<String, BenchError> {
+pub(crate) fn version(
+    name: &str,
+    program: impl AsRef<Path>,
+    option: &str,
+) -> Result<String, BenchError> {
     let program = program.as_ref();
     let output = Command::new(program).arg(option).output();
-    let output =
-        output.map_err(|source| BenchError::Start { program: program.display().to_string(), source })?;
+    let output = output.map_err(|source| BenchError::Start {
+        program: program.display().to_string(),
+        source,
+    })?;
     let banner = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let found = describe(&banner).filter(|_| output.status.success());
-    found.map(|version| format!("{name} {version}")).ok_or_else(|| BenchError::Load {
-        program: format!("`{} {option}`", program.display()),
-        why: banner.lines().next().unwrap_or("it prints no version").to_owned(),
-    })
+    found
+        .map(|version| format!("{name} {version}"))
+        .ok_or_else(|| BenchError::Load {
+            program: format!("`{} {option}`", program.display()),
+            why: banner
+                .lines()
+                .next()
+                .unwrap_or("it prints no version")
+                .to_owned(),
+        })
 }
 
 fn describe(banner: &str) -> Option<String> {
@@ -56,7 +68,10 @@ fn describe(banner: &str) -> Option<String> {
     }
     // The library that runs is named after the one of the build.
     let library = ["AWS-LC ", "OpenSSL "].into_iter().find_map(|name| {
-        let mentions = banner.split(name).skip(1).filter(|rest| rest.starts_with(char::is_numeric));
+        let mentions = banner
+            .split(name)
+            .skip(1)
+            .filter(|rest| rest.starts_with(char::is_numeric));
         Some(format!(" ({name}{})", number(mentions.last()?)?))
     });
     Some(number(banner)?.to_owned() + &library.unwrap_or_default())
@@ -68,8 +83,7 @@ mod tests {
 
     #[test]
     fn a_version_names_the_library_that_runs() {
-        let nginx =
-            "nginx version: nginx/1.31.1\nbuilt with OpenSSL 3.5.6 (running with OpenSSL 3.6.5 29 Sep)";
+        let nginx = "nginx version: nginx/1.31.1\nbuilt with OpenSSL 3.5.6 (running with OpenSSL 3.6.5 29 Sep)";
         assert_eq!(describe(nginx).unwrap(), "1.31.1 (OpenSSL 3.6.5)");
         assert_eq!(describe("h2load nghttp2/1.52.0").unwrap(), "1.52.0");
         assert_eq!(describe("usage: other."), None);

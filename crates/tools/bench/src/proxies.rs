@@ -39,7 +39,13 @@ pub(crate) enum ProxyKind {
 }
 
 impl ProxyKind {
-    pub(crate) const ALL: [Self; 5] = [Self::Twinsite, Self::Nginx, Self::Haproxy, Self::Caddy, Self::Floor];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Twinsite,
+        Self::Nginx,
+        Self::Haproxy,
+        Self::Caddy,
+        Self::Floor,
+    ];
     pub(crate) const PEERS: [Self; 3] = [Self::Nginx, Self::Haproxy, Self::Caddy];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -102,17 +108,32 @@ impl ProxyProcess {
         let (program, arguments) = configured(peer, programs, places, &home)?;
         let log = home.join("log");
         let out = File::create(&log).map_err(BenchError::io(log.display().to_string()))?;
-        let error_out = out.try_clone().map_err(BenchError::io(log.display().to_string()))?;
-        let guardian =
-            (peer == ProxyKind::Twinsite).then(|| guardian(&programs.twinsite, &home)).transpose()?;
+        let error_out = out
+            .try_clone()
+            .map_err(BenchError::io(log.display().to_string()))?;
+        let guardian = (peer == ProxyKind::Twinsite)
+            .then(|| guardian(&programs.twinsite, &home))
+            .transpose()?;
         let mut command = Command::new("taskset");
-        command.args(["--cpu-list", PROXY_PROCESSOR]).arg(&program).args(arguments);
-        command.env("GOMAXPROCS", "1").env("XDG_DATA_HOME", &home).env("XDG_CONFIG_HOME", &home);
+        command
+            .args(["--cpu-list", PROXY_PROCESSOR])
+            .arg(&program)
+            .args(arguments);
+        command
+            .env("GOMAXPROCS", "1")
+            .env("XDG_DATA_HOME", &home)
+            .env("XDG_CONFIG_HOME", &home);
         command.stdin(Stdio::null()).stdout(out).stderr(error_out);
-        let child = command
-            .spawn()
-            .map_err(|source| BenchError::Start { program: program.display().to_string(), source })?;
-        let mut running = Self { peer, child, guardian, log };
+        let child = command.spawn().map_err(|source| BenchError::Start {
+            program: program.display().to_string(),
+            source,
+        })?;
+        let mut running = Self {
+            peer,
+            child,
+            guardian,
+            log,
+        };
         running.wait_ready(places.proxy)?;
         Ok(running)
     }
@@ -181,10 +202,19 @@ pub(crate) fn end(child: &mut Child) {
 
 fn guardian(twinsite: &Path, home: &Path) -> Result<Child, BenchError> {
     let mut command = Command::new("taskset");
-    command.args(["--cpu-list", OTHER_PROCESSOR]).arg(twinsite).args(["guardian", "--config"]);
-    command.arg(home.join("node.toml")).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let child =
-        command.spawn().map_err(|source| BenchError::Start { program: "guardian".to_owned(), source })?;
+    command
+        .args(["--cpu-list", OTHER_PROCESSOR])
+        .arg(twinsite)
+        .args(["guardian", "--config"]);
+    command
+        .arg(home.join("node.toml"))
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let child = command.spawn().map_err(|source| BenchError::Start {
+        program: "guardian".to_owned(),
+        source,
+    })?;
     let deadline = Instant::now() + Duration::from_secs(READY_SECONDS);
     while !home.join("data/guardian.sock").exists() && Instant::now() < deadline {
         sleep(Duration::from_millis(20));
@@ -197,7 +227,9 @@ fn answers(at: SocketAddr) -> bool {
     let ask = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&at, Duration::from_millis(500))?;
         stream.set_read_timeout(Some(Duration::from_millis(500)))?;
-        stream.write_all(b"GET /small HTTP/1.1\r\nHost: bench.example\r\nConnection: close\r\n\r\n")?;
+        stream.write_all(
+            b"GET /small HTTP/1.1\r\nHost: bench.example\r\nConnection: close\r\n\r\n",
+        )?;
         let mut head = [0; 16];
         stream.read_exact(&mut head)?;
         Ok(String::from_utf8_lossy(&head).into_owned())
@@ -219,7 +251,12 @@ fn configured(
     };
     let word = |name: &str| path(name).display().to_string();
     let (cert, signing_key) = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
-        .and_then(|key| Ok((CertificateParams::new([HOST.to_owned()])?.self_signed(&key)?, key)))
+        .and_then(|key| {
+            Ok((
+                CertificateParams::new([HOST.to_owned()])?.self_signed(&key)?,
+                key,
+            ))
+        })
         .map_err(std::io::Error::other)
         .map_err(BenchError::io("a certificate"))?;
     write("tls.pem", &cert.pem())?;
@@ -230,34 +267,50 @@ fn configured(
             write("nginx.conf", &nginx(places, home))?;
             (
                 programs.nginx.clone(),
-                ["-e", "stderr", "-p", &word(""), "-c", &word("nginx.conf")].map(str::to_owned).into(),
+                ["-e", "stderr", "-p", &word(""), "-c", &word("nginx.conf")]
+                    .map(str::to_owned)
+                    .into(),
             )
         }
         ProxyKind::Haproxy => {
             write("haproxy.cfg", &haproxy(places, home))?;
-            (programs.haproxy.clone(), vec!["-db".into(), "-f".into(), word("haproxy.cfg")])
+            (
+                programs.haproxy.clone(),
+                vec!["-db".into(), "-f".into(), word("haproxy.cfg")],
+            )
         }
         ProxyKind::Caddy => {
             write("Caddyfile", &caddy(places, home))?;
             let arguments = ["run", "--adapter", "caddyfile", "--config"].map(str::to_owned);
-            (programs.caddy.clone(), arguments.into_iter().chain([word("Caddyfile")]).collect())
+            (
+                programs.caddy.clone(),
+                arguments.into_iter().chain([word("Caddyfile")]).collect(),
+            )
         }
         ProxyKind::Floor => {
-            let addresses = [places.proxy, places.tls(), places.upstreams[0]].map(|it| it.to_string());
+            let addresses =
+                [places.proxy, places.tls(), places.upstreams[0]].map(|it| it.to_string());
             let arguments = [&["floor".to_owned()], &addresses[..], &[word("both.pem")]].concat();
-            (std::env::current_exe().map_err(BenchError::io("this program"))?, arguments)
+            (
+                std::env::current_exe().map_err(BenchError::io("this program"))?,
+                arguments,
+            )
         }
         ProxyKind::Twinsite => {
             write("cluster.toml", &cluster(places, home))?;
             write("node.toml", NODE)?;
-            let cluster: ClusterName =
-                ClusterName::new("bench").map_err(std::io::Error::other).map_err(BenchError::io("bench"))?;
+            let cluster: ClusterName = ClusterName::new("bench")
+                .map_err(std::io::Error::other)
+                .map_err(BenchError::io("bench"))?;
             let authority = CertificateAuthority::new(&cluster)?;
             let identity = authority.node(NodeId(1), &[IpAddr::V4(Ipv4Addr::LOCALHOST)])?;
             write("ca.pem", authority.pem())?;
             write("node.pem", &identity.certificate)?;
             write("node.key", &identity.key)?;
-            (programs.twinsite.clone(), vec!["node".into(), "--config".into(), word("node.toml")])
+            (
+                programs.twinsite.clone(),
+                vec!["node".into(), "--config".into(), word("node.toml")],
+            )
         }
     })
 }
@@ -423,7 +476,9 @@ fn cluster(places: &ListenAddresses, home: &Path) -> String {
     });
     let (ip, port) = (Ipv4Addr::LOCALHOST, places.proxy.port());
     let (ports, route) = if places.is_tcp {
-        let route = format!("[[tcp_route]]\nport = {port}\nupstreams = [\"meet-0\", \"meet-1\", \"meet-2\"]");
+        let route = format!(
+            "[[tcp_route]]\nport = {port}\nupstreams = [\"meet-0\", \"meet-1\", \"meet-2\"]"
+        );
         (format!("{}, {port}", port + 8), route)
     } else {
         (port.to_string(), "[[route]]".to_owned())

@@ -26,8 +26,14 @@ use tempfile::TempDir;
 const CLIENTS: u32 = 50;
 /// Each process's reserved share of one processor, per millisecond. Four shares must fit on two processors,
 /// and the kernel takes a while to release the share of the previous `redis-benchmark`.
-const SHARE: [&str; 6] =
-    ["--sched-runtime", "300000", "--sched-deadline", "1000000", "--sched-period", "1000000"];
+const SHARE: [&str; 6] = [
+    "--sched-runtime",
+    "300000",
+    "--sched-deadline",
+    "1000000",
+    "--sched-period",
+    "1000000",
+];
 /// The size of a session, in bytes.
 const SESSION_BYTES: u32 = 400;
 /// Number of sessions.
@@ -71,7 +77,10 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     pub(crate) fn expected_duration(&self) -> Duration {
-        REQUEST_TIME * self.requests * self.rounds * (Case::all().len() * AccessPath::ALL.len()) as u32
+        REQUEST_TIME
+            * self.requests
+            * self.rounds
+            * (Case::all().len() * AccessPath::ALL.len()) as u32
     }
 }
 
@@ -113,8 +122,13 @@ struct Case {
 impl Case {
     fn all() -> Vec<Self> {
         let with = |question, depths: &'static [u32]| {
-            let of =
-                move |depth: &u32| ["SET", "GET"].map(|command| Self { question, command, depth: *depth });
+            let of = move |depth: &u32| {
+                ["SET", "GET"].map(|command| Self {
+                    question,
+                    command,
+                    depth: *depth,
+                })
+            };
             depths.iter().flat_map(of)
         };
         with(RedisMetric::Shares, &[1, 16])
@@ -165,14 +179,25 @@ fn program(name: impl AsRef<OsStr>, shares: bool) -> Command {
         return Command::new(name);
     }
     let mut command = Command::new(CHRT);
-    command.args(["--reset-on-fork", "--deadline"]).args(SHARE).arg("0").arg(name);
+    command
+        .args(["--reset-on-fork", "--deadline"])
+        .args(SHARE)
+        .arg("0")
+        .arg(name);
     command
 }
 
 fn start(mut command: Command, at: SocketAddr) -> Result<Process, BenchError> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    let mut process = Process(child.map_err(|source| BenchError::Start { program: name.clone(), source })?);
+    let child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    let mut process = Process(child.map_err(|source| BenchError::Start {
+        program: name.clone(),
+        source,
+    })?);
     let begun = Instant::now();
     while TcpStream::connect_timeout(&at, READY_TIMEOUT).is_err() {
         let why = match process.0.try_wait() {
@@ -216,7 +241,8 @@ struct RedisSetup {
 
 impl RedisSetup {
     fn start(comparison: &Comparison, shares: bool) -> Result<Self, BenchError> {
-        let folder = tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
+        let folder =
+            tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
         let [direct, haproxy, endpoint] = ports()?;
         let mut server = program("redis-server", shares);
         server.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
@@ -229,11 +255,28 @@ impl RedisSetup {
             RedisAddress::Socket(folder.path().join(SOCKET)),
         ];
         let haproxy = (!comparison.endpoint_only)
-            .then(|| start(behind_haproxy(folder.path(), haproxy, direct, shares)?, haproxy))
+            .then(|| {
+                start(
+                    behind_haproxy(folder.path(), haproxy, direct, shares)?,
+                    haproxy,
+                )
+            })
             .transpose()?;
-        let twinsite = behind_endpoint(&comparison.twinsite, folder.path(), endpoint, direct, shares)?;
+        let twinsite = behind_endpoint(
+            &comparison.twinsite,
+            folder.path(),
+            endpoint,
+            direct,
+            shares,
+        )?;
         let endpoint = start(twinsite, endpoint)?;
-        Ok(Self { at, server, haproxy, endpoint, _folder: folder })
+        Ok(Self {
+            at,
+            server,
+            haproxy,
+            endpoint,
+            _folder: folder,
+        })
     }
 
     /// Returns the CPU time of the exited clients, of this path's proxy, and of the server.
@@ -252,24 +295,43 @@ impl RedisSetup {
 /// Measures all access paths and prints the results.
 pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let free = RedisSetup::start(comparison, false)?;
-    let with_shares = (!comparison.endpoint_only).then(|| RedisSetup::start(comparison, true)).transpose()?;
-    let (mut measured, folder) = (Results::new(), ResultFolder::new(comparison.keep.as_deref(), "redis"));
+    let with_shares = (!comparison.endpoint_only)
+        .then(|| RedisSetup::start(comparison, true))
+        .transpose()?;
+    let (mut measured, folder) = (
+        Results::new(),
+        ResultFolder::new(comparison.keep.as_deref(), "redis"),
+    );
     for round in 1..=comparison.rounds {
         for case in Case::all() {
-            let ways = if case.question == RedisMetric::Shares { with_shares.as_ref() } else { Some(&free) };
+            let ways = if case.question == RedisMetric::Shares {
+                with_shares.as_ref()
+            } else {
+                Some(&free)
+            };
             let Some(ways) = ways else { continue };
             for (way, at) in AccessPath::ALL.into_iter().zip(&ways.at) {
-                if comparison.endpoint_only && matches!(way, AccessPath::Direct | AccessPath::Haproxy) {
+                if comparison.endpoint_only
+                    && matches!(way, AccessPath::Direct | AccessPath::Haproxy)
+                {
                     continue;
                 }
-                let Case { question, command, depth } = case;
+                let Case {
+                    question,
+                    command,
+                    depth,
+                } = case;
                 let rounds = comparison.rounds;
                 anstream::eprint!(
                     "round {round}/{rounds}: {question:?}, {command} at depth {depth}, {way:?}: "
                 );
                 let on_processor = || ways.cpu_time(way);
                 let result = measure(case, at, comparison.requests, on_processor)?;
-                anstream::eprintln!("{:.0} a second, p99 {} ms", result.per_second, result.p99_ms);
+                anstream::eprintln!(
+                    "{:.0} a second, p99 {} ms",
+                    result.per_second,
+                    result.p99_ms
+                );
                 measured.entry((case, way)).or_default().push(result);
                 folder.write(&[("json", &to_json(&measured))])?;
             }
@@ -287,14 +349,21 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
         );
         folder.write(&[("md", &text)])?;
     }
-    anstream::println!("{}", if comparison.json { to_json(&measured) } else { tables });
+    anstream::println!(
+        "{}",
+        if comparison.json {
+            to_json(&measured)
+        } else {
+            tables
+        }
+    );
     Ok(())
 }
 
 fn to_json(measured: &Results) -> String {
-    let all = measured
-        .iter()
-        .map(|((case, way), rounds)| serde_json::json!({ "case": case, "way": way, "rounds": rounds }));
+    let all = measured.iter().map(
+        |((case, way), rounds)| serde_json::json!({ "case": case, "way": way, "rounds": rounds }),
+    );
     format!("{:#}", all.collect::<serde_json::Value>())
 }
 
@@ -333,7 +402,9 @@ fn behind_endpoint(
         fs::write(folder.join(name), text).map_err(BenchError::io(name))?;
     }
     let mut command = program(twinsite, shares);
-    command.args(["redis-endpoint", "--config"]).arg(folder.join("node.toml"));
+    command
+        .args(["redis-endpoint", "--config"])
+        .arg(folder.join("node.toml"));
     Ok(command)
 }
 
@@ -346,9 +417,18 @@ fn measure(
     let mut command = program("redis-benchmark", case.question == RedisMetric::Shares);
     let name = case.command;
     // Send fewer requests without pipelining, because each takes much longer.
-    let requests = if case.depth == 1 { requests / 4 } else { requests };
-    let numbers =
-        [("-c", case.clients()), ("-d", SESSION_BYTES), ("-r", KEYS), ("-n", requests), ("-P", case.depth)];
+    let requests = if case.depth == 1 {
+        requests / 4
+    } else {
+        requests
+    };
+    let numbers = [
+        ("-c", case.clients()),
+        ("-d", SESSION_BYTES),
+        ("-r", KEYS),
+        ("-n", requests),
+        ("-P", case.depth),
+    ];
     for (option, number) in numbers {
         command.args([option, &number.to_string()]);
     }
@@ -358,27 +438,40 @@ fn measure(
     };
     let before = on_processor()?;
     command.args(["-t", &name.to_lowercase(), "--csv"]);
-    let output =
-        deadline::output("redis-benchmark", &command, REQUEST_TIME_MAX * requests + deadline::MARGIN)?;
+    let output = deadline::output(
+        "redis-benchmark",
+        &command,
+        REQUEST_TIME_MAX * requests + deadline::MARGIN,
+    )?;
     let after = on_processor()?;
-    let processor_us =
-        from_fn(|part| after[part].saturating_sub(before[part]).as_secs_f64() * 1e6 / f64::from(requests));
+    let processor_us = from_fn(|part| {
+        after[part].saturating_sub(before[part]).as_secs_f64() * 1e6 / f64::from(requests)
+    });
     // "test","rps","avg_latency_ms","min_latency_ms","p50_latency_ms","p95_latency_ms","p99_latency_ms","max_latency_ms"
     let text = String::from_utf8_lossy(&output.stdout);
-    let line = text.lines().find(|line| line.starts_with(&format!("\"{name}\"")));
+    let line = text
+        .lines()
+        .find(|line| line.starts_with(&format!("\"{name}\"")));
     let fields: Vec<f64> = line
         .iter()
         .flat_map(|line| line.split(',').skip(1))
         .filter_map(|field| field.trim_matches('"').parse().ok())
         .collect();
     match fields[..] {
-        [per_second, _, _, _, _, p99_ms, _] => Ok(RedisMeasurement { per_second, p99_ms, processor_us }),
+        [per_second, _, _, _, _, p99_ms, _] => Ok(RedisMeasurement {
+            per_second,
+            p99_ms,
+            processor_us,
+        }),
         _ => {
             let why = format!(
                 "unexpected output {text:?}, with error output {:?}",
                 String::from_utf8_lossy(&output.stderr)
             );
-            Err(BenchError::Load { program: "redis-benchmark".to_owned(), why })
+            Err(BenchError::Load {
+                program: "redis-benchmark".to_owned(),
+                why,
+            })
         }
     }
 }
@@ -392,7 +485,11 @@ fn median(
     of: impl Fn(&RedisMeasurement, &RedisMeasurement) -> f64,
 ) -> f64 {
     let [one, other] = ways.map(|way| measured.get(&(case, way)).map_or(&[][..], Vec::as_slice));
-    let mut all: Vec<_> = one.iter().zip(other).map(|(one, other)| of(one, other)).collect();
+    let mut all: Vec<_> = one
+        .iter()
+        .zip(other)
+        .map(|(one, other)| of(one, other))
+        .collect();
     all.sort_by(f64::total_cmp);
     all.get(all.len() / 2).copied().unwrap_or_default()
 }
@@ -400,7 +497,10 @@ fn median(
 fn tables(measured: &Results) -> String {
     let mut text = String::new();
     for (question, title) in [
-        (RedisMetric::Shares, "with 0.3 of a processor reserved for each process"),
+        (
+            RedisMetric::Shares,
+            "with 0.3 of a processor reserved for each process",
+        ),
         (
             RedisMetric::Free,
             "with normal scheduling, where the proxy takes CPU time from the clients and the server",
@@ -411,10 +511,15 @@ fn tables(measured: &Results) -> String {
              | | direct | HAProxy | endpoint | to direct | to HAProxy | by its socket | to direct | to HAProxy |\n\
              |---|---|---|---|---|---|---|---|---|\n"
         ));
-        for case in Case::all().into_iter().filter(|case| case.question == question) {
+        for case in Case::all()
+            .into_iter()
+            .filter(|case| case.question == question)
+        {
             let rate = |way| median(measured, case, [way, way], |way, _| way.per_second);
             let to = |way, other| {
-                median(measured, case, [way, other], |way, other| way.per_second / other.per_second)
+                median(measured, case, [way, other], |way, other| {
+                    way.per_second / other.per_second
+                })
             };
             let [endpoint, socket] = [AccessPath::Twinsite, AccessPath::Socket].map(|way| {
                 format!(
@@ -435,9 +540,13 @@ fn tables(measured: &Results) -> String {
     text.push_str(
         "CPU time per command in microseconds, with normal scheduling, as clients + proxy + server:\n\n| | direct | HAProxy | endpoint | by its socket |\n|---|---|---|---|---|\n",
     );
-    for case in Case::all().into_iter().filter(|case| case.question == RedisMetric::Free) {
+    for case in Case::all()
+        .into_iter()
+        .filter(|case| case.question == RedisMetric::Free)
+    {
         let [direct, haproxy, endpoint, socket] = AccessPath::ALL.map(|way| {
-            let took = |part: usize| median(measured, case, [way, way], |way, _| way.processor_us[part]);
+            let took =
+                |part: usize| median(measured, case, [way, way], |way, _| way.processor_us[part]);
             match way {
                 AccessPath::Direct => format!("{:.2} + {:.2}", took(0), took(2)),
                 _ => format!("{:.2} + {:.2} + {:.2}", took(0), took(1), took(2)),
@@ -452,7 +561,10 @@ fn tables(measured: &Results) -> String {
     text.push_str(
         "p99 latency of a single client, in microseconds:\n\n| | direct | HAProxy | endpoint | added | by its socket | added |\n|---|---|---|---|---|---|---|\n",
     );
-    for case in Case::all().into_iter().filter(|case| case.question == RedisMetric::Latency) {
+    for case in Case::all()
+        .into_iter()
+        .filter(|case| case.question == RedisMetric::Latency)
+    {
         let slowest = |way| median(measured, case, [way, way], |way, _| way.p99_ms * 1e3);
         let added = |way| {
             median(measured, case, [way, AccessPath::Direct], |way, direct| {
@@ -463,7 +575,9 @@ fn tables(measured: &Results) -> String {
             .map(|way| format!("{:.0} | {:.0}", slowest(way), added(way)));
         let (direct, haproxy) = (slowest(AccessPath::Direct), slowest(AccessPath::Haproxy));
         let command = case.command;
-        text.push_str(&format!("| {command} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"));
+        text.push_str(&format!(
+            "| {command} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"
+        ));
     }
     text
 }

@@ -14,7 +14,12 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn note(&mut self, case: &'static str, peer: ProxyKind, measured: ProxyMeasurement) {
-        self.cases.entry(case).or_default().entry(peer).or_default().push(measured);
+        self.cases
+            .entry(case)
+            .or_default()
+            .entry(peer)
+            .or_default()
+            .push(measured);
     }
 
     /// Formats a Markdown table, with twinsite's ratios to the best peer and to the floor.
@@ -23,23 +28,48 @@ impl Report {
         let mut text = format!("| what | to the best peer | to the floor | {names} |\n|---|");
         text += &("---:|".repeat(ProxyKind::ALL.len() + 2) + "\n");
         for case in CASES {
-            let Some(proxies) = self.cases.get(case.name) else { continue };
-            let figures = |proxy| Sample::of(proxies.get(&proxy)?.iter().filter_map(|it| figure(case, it)));
+            let Some(proxies) = self.cases.get(case.name) else {
+                continue;
+            };
+            let figures = |proxy| {
+                Sample::of(
+                    proxies
+                        .get(&proxy)?
+                        .iter()
+                        .filter_map(|it| figure(case, it)),
+                )
+            };
             let ratio = |others: &[ProxyKind]| {
-                let best =
-                    others.iter().filter_map(|it| Some(figures(*it)?.median)).min_by(f64::total_cmp)?;
+                let best = others
+                    .iter()
+                    .filter_map(|it| Some(figures(*it)?.median))
+                    .min_by(f64::total_cmp)?;
                 let ratio = figures(ProxyKind::Twinsite)?.median / best;
                 ratio.is_finite().then(|| format!("{ratio:.2}"))
             };
             let cell = |proxy| {
                 let Sample { median, spread } = figures(proxy)?;
-                let rates = Sample::of(proxies[&proxy].iter().map(|it| it.per_second).filter(|it| *it > 0.0));
-                let rate = rates.map(|it| format!(", {:.0}/s", it.median)).unwrap_or_default();
-                Some(format!("{} ±{:.0} %{rate}", in_its_unit(case, median), 100.0 * spread))
+                let rates = Sample::of(
+                    proxies[&proxy]
+                        .iter()
+                        .map(|it| it.per_second)
+                        .filter(|it| *it > 0.0),
+                );
+                let rate = rates
+                    .map(|it| format!(", {:.0}/s", it.median))
+                    .unwrap_or_default();
+                Some(format!(
+                    "{} ±{:.0} %{rate}",
+                    in_its_unit(case, median),
+                    100.0 * spread
+                ))
             };
             let ratios = [ratio(&ProxyKind::PEERS), ratio(&[ProxyKind::Floor])];
-            let cells: Vec<_> =
-                ratios.into_iter().chain(ProxyKind::ALL.map(cell)).map(Option::unwrap_or_default).collect();
+            let cells: Vec<_> = ratios
+                .into_iter()
+                .chain(ProxyKind::ALL.map(cell))
+                .map(Option::unwrap_or_default)
+                .collect();
             text += &format!("| {} | {} |\n", case.says, cells.join(" | "));
         }
         text + &format!("\nVersions: {}.\n", self.versions.join(", "))
@@ -47,7 +77,13 @@ impl Report {
 
     /// Formats the table with its method.
     pub(crate) fn summary(&self, command: &str, machine: &str) -> String {
-        let rounds = self.cases.values().flat_map(BTreeMap::values).map(Vec::len).max().unwrap_or_default();
+        let rounds = self
+            .cases
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(Vec::len)
+            .max()
+            .unwrap_or_default();
         format!(
             "{}\nMedians of {rounds} rounds on {machine}; by `{command}`. `--nginx`, `--haproxy` and `--caddy` name the peers' programs.\n\n\
              - Times are processor time (user and system) for each response, echoed message or connection. ± is half the range of the rounds.\n\
@@ -70,7 +106,10 @@ impl Sample {
         let mut values: Vec<_> = values.collect();
         values.sort_by(f64::total_cmp);
         let median = *values.get(values.len() / 2)?;
-        Some(Self { median, spread: (values.last()? - values[0]) / 2.0 / median })
+        Some(Self {
+            median,
+            spread: (values.last()? - values[0]) / 2.0 / median,
+        })
     }
 }
 
@@ -97,8 +136,13 @@ mod tests {
 
     #[test]
     fn twinsite_is_compared_with_the_best_peer_and_with_the_floor() {
-        let measured =
-            |cpu_us| ProxyMeasurement { cpu_us, per_second: 7.0, p50_us: None, p99_us: None, memory: None };
+        let measured = |cpu_us| ProxyMeasurement {
+            cpu_us,
+            per_second: 7.0,
+            p50_us: None,
+            p99_us: None,
+            memory: None,
+        };
         let mut report = Report::default();
         for (peer, times) in [
             (ProxyKind::Twinsite, [9.0, 21.0, 12.0]),

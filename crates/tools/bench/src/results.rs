@@ -17,8 +17,13 @@ impl ResultFolder {
 
     /// Returns the figures of an earlier run, if they can be read.
     pub(crate) fn earlier<T: DeserializeOwned + Default>(&self) -> T {
-        let bytes = self.0.as_ref().and_then(|stem| fs::read(stem.with_extension("json")).ok());
-        bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+        let bytes = self
+            .0
+            .as_ref()
+            .and_then(|stem| fs::read(stem.with_extension("json")).ok());
+        bytes
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
     }
 
     pub(crate) fn save(
@@ -37,8 +42,10 @@ impl ResultFolder {
         let Some(stem) = &self.0 else { return Ok(()) };
         for (extension, text) in files {
             let path = stem.with_extension(extension);
-            let written =
-                path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));
+            let written = path
+                .parent()
+                .map_or(Ok(()), fs::create_dir_all)
+                .and_then(|()| fs::write(&path, text));
             written.map_err(BenchError::io(path.display().to_string()))?;
         }
         Ok(())

@@ -46,18 +46,24 @@ pub(crate) fn with_rig<T: Send>(
 ) -> Result<T, BenchError> {
     let run = || {
         let layout = Layout::on(network, 0, Profile::Wan, shape, StoreChoice::OwnRedis);
-        let lab = (network == NetworkMode::Lab).then(|| LabNetwork::up(&layout)).transpose()?;
+        let lab = (network == NetworkMode::Lab)
+            .then(|| LabNetwork::up(&layout))
+            .transpose()?;
         lab.iter().try_for_each(|lab| lab.enter())?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(BenchError::io("the runtime"))?.block_on(async {
-            let mut rig = Rig::start(twinsite, shape, lab).await?;
-            let result = work(&mut rig).await;
-            if result.is_err() {
-                rig.keep_logs();
-            }
-            rig.cluster.stop().await;
-            result
-        })
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        runtime
+            .map_err(BenchError::io("the runtime"))?
+            .block_on(async {
+                let mut rig = Rig::start(twinsite, shape, lab).await?;
+                let result = work(&mut rig).await;
+                if result.is_err() {
+                    rig.keep_logs();
+                }
+                rig.cluster.stop().await;
+                result
+            })
     };
     std::thread::scope(|scope| scope.spawn(run).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -80,9 +86,17 @@ pub(crate) async fn wait_until(
 }
 
 /// Opens a WebSocket in a room. It reads only the start of the response, so that a client needs no buffer.
-pub(crate) async fn join_room(from: IpAddr, at: SocketAddr, room: &str, peer: usize) -> Option<TcpStream> {
+pub(crate) async fn join_room(
+    from: IpAddr,
+    at: SocketAddr,
+    room: &str,
+    peer: usize,
+) -> Option<TcpStream> {
     let mut stream = http_client::connect(from, at, REQUEST_TIMEOUT).await.ok()?;
-    tokio::time::timeout(REQUEST_TIMEOUT, upgrade(&mut stream, at, room, peer)).await.ok()?.map(|()| stream)
+    tokio::time::timeout(REQUEST_TIMEOUT, upgrade(&mut stream, at, room, peer))
+        .await
+        .ok()?
+        .map(|()| stream)
 }
 
 /// Turns a connection into a WebSocket in a room.
@@ -118,19 +132,41 @@ impl Rig {
             lab: lab.clone(),
         };
         let cluster = Cluster::start(options, &mut |_| ()).await?;
-        let read = |name: &str| std::fs::read(cluster.directory().join(name)).map_err(BenchError::io(name));
-        let tls = ClientTls { ca: read("ca.pem")?, cert: read("operator.pem")?, key: read("operator.key")? };
+        let read = |name: &str| {
+            std::fs::read(cluster.directory().join(name)).map_err(BenchError::io(name))
+        };
+        let tls = ClientTls {
+            ca: read("ca.pem")?,
+            cert: read("operator.pem")?,
+            key: read("operator.key")?,
+        };
         let layout = cluster.layout();
-        let endpoints =
-            layout.nodes.iter().filter(|node| node.kind.votes()).map(|node| layout.api(node)).collect();
-        let api = Client::new(ClientOptions::new(endpoints, tls, server_name(&layout.cluster)))?;
-        Ok(Self { spec: layout.spec(), cluster, lab, api, ended: 0 })
+        let endpoints = layout
+            .nodes
+            .iter()
+            .filter(|node| node.kind.votes())
+            .map(|node| layout.api(node))
+            .collect();
+        let api = Client::new(ClientOptions::new(
+            endpoints,
+            tls,
+            server_name(&layout.cluster),
+        ))?;
+        Ok(Self {
+            spec: layout.spec(),
+            cluster,
+            lab,
+            api,
+            ended: 0,
+        })
     }
 
     /// Copies the logs to a folder that outlives the cluster.
     fn keep_logs(&self) {
-        let Ok(folder) =
-            tempfile::Builder::new().prefix("twinsite-bench-").tempdir().map(tempfile::TempDir::keep)
+        let Ok(folder) = tempfile::Builder::new()
+            .prefix("twinsite-bench-")
+            .tempdir()
+            .map(tempfile::TempDir::keep)
         else {
             return;
         };
@@ -142,12 +178,22 @@ impl Rig {
 
     /// Returns the nodes that vote.
     pub(crate) fn voters(&self) -> Vec<NodeLayout> {
-        self.cluster.layout().nodes.iter().filter(|node| node.kind.votes()).cloned().collect()
+        self.cluster
+            .layout()
+            .nodes
+            .iter()
+            .filter(|node| node.kind.votes())
+            .cloned()
+            .collect()
     }
 
     /// Returns the process of a node, if it runs.
     pub(crate) fn process(&self, node: &NodeName) -> BTreeSet<u32> {
-        self.cluster.pids().of(&ProcessName::Node(node.clone())).into_iter().collect()
+        self.cluster
+            .pids()
+            .of(&ProcessName::Node(node.clone()))
+            .into_iter()
+            .collect()
     }
 
     /// Returns the CPU time of each node so far.
@@ -166,8 +212,12 @@ impl Rig {
 
     /// Returns the owner of the first floating IP.
     pub(crate) async fn owner(&self) -> Result<NodeName, BenchError> {
-        let owner =
-            self.state().await?.floating_ips.into_iter().find_map(|ip| ip.owner?.node_name.parse().ok());
+        let owner = self
+            .state()
+            .await?
+            .floating_ips
+            .into_iter()
+            .find_map(|ip| ip.owner?.node_name.parse().ok());
         owner.ok_or_else(|| BenchError::TimedOut("an owner".to_owned()))
     }
 
@@ -184,26 +234,55 @@ impl Rig {
     }
 
     /// Moves a floating IP to a node, and waits for the end of the move.
-    pub(crate) async fn move_ip(&self, kind: MoveKind, ip: &str, to: &NodeName) -> Result<(), BenchError> {
+    pub(crate) async fn move_ip(
+        &self,
+        kind: MoveKind,
+        ip: &str,
+        to: &NodeName,
+    ) -> Result<(), BenchError> {
         let to = Some(v1::r#move::To::Node(to.to_string()));
         let receipt = self
             .api
-            .move_ip(kind, v1::Move { floating_ip: ip.to_owned(), to, ..v1::Move::default() })
+            .move_ip(
+                kind,
+                v1::Move {
+                    floating_ip: ip.to_owned(),
+                    to,
+                    ..v1::Move::default()
+                },
+            )
             .await?;
-        let Some(id) = receipt.operation else { return Ok(()) };
-        let has_ended = async || self.api.operation(id).await.is_ok_and(|operation| operation.ended_ms > 0);
-        wait_until("the end of a move", Duration::from_millis(20), has_ended).await.map(drop)
+        let Some(id) = receipt.operation else {
+            return Ok(());
+        };
+        let has_ended = async || {
+            self.api
+                .operation(id)
+                .await
+                .is_ok_and(|operation| operation.ended_ms > 0)
+        };
+        wait_until("the end of a move", Duration::from_millis(20), has_ended)
+            .await
+            .map(drop)
     }
 
     /// Waits until a node reports that it is ready.
     pub(crate) async fn wait_ready(&self, node: &NodeLayout) -> Result<Duration, BenchError> {
-        let (client, at) = (self.cluster.layout().operator(), SocketAddr::new(node.ip, METRICS_PORT));
+        let (client, at) = (
+            self.cluster.layout().operator(),
+            SocketAddr::new(node.ip, METRICS_PORT),
+        );
         let is_ready = async || {
             http_client::get_once(client, at, "/ready", REQUEST_TIMEOUT)
                 .await
                 .is_ok_and(|page| page.status == 200)
         };
-        wait_until(&format!("{} to be ready", node.name), Duration::from_millis(20), is_ready).await
+        wait_until(
+            &format!("{} to be ready", node.name),
+            Duration::from_millis(20),
+            is_ready,
+        )
+        .await
     }
 
     /// Waits until every upstream has a verdict, every floating IP an owner, and no move runs. Restarts ended processes.
@@ -216,24 +295,44 @@ impl Rig {
             let is_served = |ip: &v1::FloatingIpState| ip.owner.is_some() && ip.operation.is_none();
             let is_settled = last.floating_ips.len() == self.spec.floating_ips.len()
                 && last.floating_ips.iter().all(is_served)
-                && last.upstreams.iter().all(|upstream| upstream.verdict() != v1::Verdict::Unknown);
+                && last
+                    .upstreams
+                    .iter()
+                    .all(|upstream| upstream.verdict() != v1::Verdict::Unknown);
             if !is_settled {
                 sleep(began.elapsed() * 10).await; // a large state is expensive to read
             }
             is_settled
         };
-        wait_until("the cluster to settle", Duration::from_millis(100), is_settled).await?;
+        wait_until(
+            "the cluster to settle",
+            Duration::from_millis(100),
+            is_settled,
+        )
+        .await?;
         Ok(last)
     }
 }
 
 /// Moves the leadership to the other site, where the controller would also place it.
-pub(crate) async fn wait_for_leader_elsewhere(rig: &Rig, owner: &NodeName) -> Result<(), BenchError> {
+pub(crate) async fn wait_for_leader_elsewhere(
+    rig: &Rig,
+    owner: &NodeName,
+) -> Result<(), BenchError> {
     let layout = rig.cluster.layout();
     let site = layout.node(owner).map(|node| &node.site);
-    let elsewhere: Vec<_> = rig.voters().into_iter().filter(|node| Some(&node.site) != site).collect();
+    let elsewhere: Vec<_> = rig
+        .voters()
+        .into_iter()
+        .filter(|node| Some(&node.site) != site)
+        .collect();
     let leads_elsewhere = async || {
-        let leader = rig.api.state().await.ok().and_then(|state| state.health?.leader);
+        let leader = rig
+            .api
+            .state()
+            .await
+            .ok()
+            .and_then(|state| state.health?.leader);
         elsewhere.iter().any(|node| Some(node.id.0) == leader) || {
             rig.api.transfer_leadership(elsewhere[0].id).await.ok();
             // A new leader waits a lease before it trusts a release of its own.
@@ -241,5 +340,11 @@ pub(crate) async fn wait_for_leader_elsewhere(rig: &Rig, owner: &NodeName) -> Re
             false
         }
     };
-    wait_until("a leader at the other site", Duration::from_millis(100), leads_elsewhere).await.map(drop)
+    wait_until(
+        "a leader at the other site",
+        Duration::from_millis(100),
+        leads_elsewhere,
+    )
+    .await
+    .map(drop)
 }

@@ -69,10 +69,15 @@ impl RushOptions {
 
 pub(crate) fn compare(options: &RushOptions) -> Result<(), BenchError> {
     version("Redis", "redis-server", "--version")?;
-    let peers =
-        [version("HAProxy", &options.haproxy, "-vv")?, version("keepalived", "keepalived", "--version")?];
+    let peers = [
+        version("HAProxy", &options.haproxy, "-vv")?,
+        version("keepalived", "keepalived", "--version")?,
+    ];
     let mut systems = [
-        (System::Twinsite, version("twinsite", &options.twinsite, "--version")?),
+        (
+            System::Twinsite,
+            version("twinsite", &options.twinsite, "--version")?,
+        ),
         (System::Haproxy, peers.join(" with ")),
     ];
     let shape = ClusterShape {
@@ -109,17 +114,24 @@ pub(crate) fn compare(options: &RushOptions) -> Result<(), BenchError> {
 }
 
 /// Returns the cells of one run.
-async fn measure(rig: &mut Rig, system: System, options: &RushOptions) -> Result<String, BenchError> {
+async fn measure(
+    rig: &mut Rig,
+    system: System,
+    options: &RushOptions,
+) -> Result<String, BenchError> {
     // The drills' short timeout and their audit are no defaults.
     rig.apply(|spec| {
         spec.sessions.audit = false;
-        spec.routes[0].connect_timeout = RouteSpec::new(spec.routes[0].name.clone()).connect_timeout;
+        spec.routes[0].connect_timeout =
+            RouteSpec::new(spec.routes[0].name.clone()).connect_timeout;
     })
     .await?;
     rig.settle().await?;
     let (owner, layout) = (rig.owner().await?, rig.cluster.layout().clone());
     let mut haproxy = match system {
-        System::Twinsite => wait_for_leader_elsewhere(rig, &owner).await.map(|()| None)?,
+        System::Twinsite => wait_for_leader_elsewhere(rig, &owner)
+            .await
+            .map(|()| None)?,
         System::Haproxy => Some(HaproxyPair::replace_nodes(rig, &options.haproxy, &owner).await?),
     };
     let mut clients = Clients::connect(&layout, options.sockets()).await?;
@@ -131,7 +143,10 @@ async fn measure(rig: &mut Rig, system: System, options: &RushOptions) -> Result
     }
     let joins = clients.next_joins().await?;
     let [half, most, all] = [50, 99, 100].map(|percent| {
-        joins[(joins.len() * percent).div_ceil(100) - 1].at.duration_since(crashed_at).as_secs_f64()
+        joins[(joins.len() * percent).div_ceil(100) - 1]
+            .at
+            .duration_since(crashed_at)
+            .as_secs_f64()
     });
     let failed: u32 = joins.iter().map(|join| join.failures).sum();
     let resumed = joins.iter().filter(|join| join.is_resumed).count();
@@ -139,18 +154,29 @@ async fn measure(rig: &mut Rig, system: System, options: &RushOptions) -> Result
     if let Some(pair) = haproxy {
         pair.stop().await;
     }
-    Ok(format!("{half:.2} s | {most:.2} s | {all:.2} s | {failed} | {resumed} | {split}"))
+    Ok(format!(
+        "{half:.2} s | {most:.2} s | {all:.2} s | {failed} | {resumed} | {split}"
+    ))
 }
 
 /// Asks the instances, and returns the number of rooms that several of them have.
 async fn split_rooms(layout: &Layout, expected: usize) -> Result<usize, BenchError> {
     let mut places = BTreeMap::<String, u32>::new();
     for instance in &layout.instances {
-        let page = get_once(layout.operator(), instance.address, "/rooms", REQUEST_TIMEOUT).await.ok();
-        let list: Option<serde_json::Value> = page.and_then(|page| serde_json::from_slice(&page.body).ok());
+        let page = get_once(
+            layout.operator(),
+            instance.address,
+            "/rooms",
+            REQUEST_TIMEOUT,
+        )
+        .await
+        .ok();
+        let list: Option<serde_json::Value> =
+            page.and_then(|page| serde_json::from_slice(&page.body).ok());
         let rooms = list.as_ref().and_then(|list| list["rooms"].as_object());
-        for room in
-            rooms.ok_or_else(|| BenchError::TimedOut(format!("the rooms of {}", instance.name)))?.keys()
+        for room in rooms
+            .ok_or_else(|| BenchError::TimedOut(format!("the rooms of {}", instance.name)))?
+            .keys()
         {
             *places.entry(room.clone()).or_default() += 1;
         }

@@ -39,9 +39,17 @@ pub(crate) struct ScaleOptions {
 impl ScaleOptions {
     /// Returns the series and the size of each row to measure.
     fn selection(&self) -> impl Iterator<Item = (Series, usize)> {
-        let all = if self.series.is_empty() { Series::value_variants() } else { &self.series };
+        let all = if self.series.is_empty() {
+            Series::value_variants()
+        } else {
+            &self.series
+        };
         all.iter().flat_map(|series| {
-            let sizes = if self.size.is_empty() { series.sizes() } else { &self.size };
+            let sizes = if self.size.is_empty() {
+                series.sizes()
+            } else {
+                &self.size
+            };
             sizes.iter().map(|size| (*series, *size))
         })
     }
@@ -59,12 +67,18 @@ pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
         anstream::eprintln!("{size} {}", series.title());
         rows.retain(|row| (row.series, row.size) != (series, size));
         let work = async |rig: &mut _| {
-            let measured = tokio::time::timeout(ROW_TIME_MAX, measure::measure(rig, series, size)).await;
+            let measured =
+                tokio::time::timeout(ROW_TIME_MAX, measure::measure(rig, series, size)).await;
             measured.map_err(|_| BenchError::TimedOut("the measurement".to_owned()))?
         };
         let measured = match series {
             Series::SimulatedEdges => simulated::measure(size),
-            _ => with_rig(&options.twinsite, series.network(), &series.shape(size), work),
+            _ => with_rig(
+                &options.twinsite,
+                series.network(),
+                &series.shape(size),
+                work,
+            ),
         };
         match measured {
             Ok(row) => {
@@ -86,6 +100,9 @@ pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
     } else if excesses.is_empty() {
         Ok(())
     } else {
-        Err(BenchError::Unexpected(format!("figures exceed their bounds: {}", excesses.join("; "))))
+        Err(BenchError::Unexpected(format!(
+            "figures exceed their bounds: {}",
+            excesses.join("; ")
+        )))
     }
 }

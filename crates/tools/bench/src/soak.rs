@@ -52,20 +52,32 @@ impl SoakOptions {
 
 /// Runs the test. Fails if the cluster does not recover from a fault, or if a resource has grown.
 pub(crate) fn run(options: &SoakOptions) -> Result<(), BenchError> {
-    with_rig(&options.twinsite, NetworkMode::Lab, &ClusterShape::default(), async |rig| {
-        let (layout, requests) = (rig.cluster.layout().clone(), Cell::new((0, 0)));
-        tokio::select! {
-            result = soak(rig, options, &requests) => result,
-            never = send_requests(&layout, &requests) => match never {},
-        }
-    })
+    with_rig(
+        &options.twinsite,
+        NetworkMode::Lab,
+        &ClusterShape::default(),
+        async |rig| {
+            let (layout, requests) = (rig.cluster.layout().clone(), Cell::new((0, 0)));
+            tokio::select! {
+                result = soak(rig, options, &requests) => result,
+                never = send_requests(&layout, &requests) => match never {},
+            }
+        },
+    )
 }
 
-async fn soak(rig: &mut Rig, options: &SoakOptions, requests: &Cell<(u64, u64)>) -> Result<(), BenchError> {
+async fn soak(
+    rig: &mut Rig,
+    options: &SoakOptions,
+    requests: &Cell<(u64, u64)>,
+) -> Result<(), BenchError> {
     warm_up(rig, options.warm_up).await?;
     requests.take();
     let folder = ResultFolder::new(options.keep.as_deref(), "soak");
-    let (mut history, mut processes) = (UsageHistory::new("descriptors"), BTreeMap::<_, Vec<_>>::new());
+    let (mut history, mut processes) = (
+        UsageHistory::new("descriptors"),
+        BTreeMap::<_, Vec<_>>::new(),
+    );
     let (began, mut table) = (Instant::now(), String::new());
     for minute in 0..=options.minutes {
         sleep_until(began + Duration::from_mins(minute.into())).await;
@@ -74,12 +86,22 @@ async fn soak(rig: &mut Rig, options: &SoakOptions, requests: &Cell<(u64, u64)>)
             let runs = processes.entry(node.name.clone()).or_default();
             runs.push(both.clone());
             runs.dedup();
-            both.extend(rig.cluster.pids().of(&ProcessName::Guardian(node.name.clone())));
-            let data = rig.cluster.directory().join(node.name.as_str()).join("data");
+            both.extend(
+                rig.cluster
+                    .pids()
+                    .of(&ProcessName::Guardian(node.name.clone())),
+            );
+            let data = rig
+                .cluster
+                .directory()
+                .join(node.name.as_str())
+                .join("data");
             history.add(node.name.as_str(), Usage::of(minute.into(), &both, &data));
         }
-        let restarts: Vec<_> =
-            processes.iter().map(|(node, runs)| format!("{node} {}", runs.len() - 1)).collect();
+        let restarts: Vec<_> = processes
+            .iter()
+            .map(|(node, runs)| format!("{node} {}", runs.len() - 1))
+            .collect();
         let (served, failed) = requests.get();
         table = format!(
             "{}\n{minute} faults in {minute} minutes. Requests: {served} served, {failed} failed. Restarts: {}.\n",
@@ -104,13 +126,22 @@ async fn soak(rig: &mut Rig, options: &SoakOptions, requests: &Cell<(u64, u64)>)
 /// Fills the bounded histories, so that the measurement shows only unbounded growth.
 async fn warm_up(rig: &mut Rig, moves: usize) -> Result<(), BenchError> {
     faults::repair(rig).await?;
-    let owners: Vec<_> = rig.voters().into_iter().filter(|node| node.kind.may_own()).collect();
+    let owners: Vec<_> = rig
+        .voters()
+        .into_iter()
+        .filter(|node| node.kind.may_own())
+        .collect();
     faults::make_owner(rig, &owners[0].name).await?;
     for (number, to) in owners.iter().cycle().skip(1).take(moves).enumerate() {
         if number % 20 == 0 {
             faults::replace_names(rig, 1_000_000 + number).await?;
         }
-        rig.move_ip(MoveKind::Failover, rig.cluster.layout().floating_ip.as_str(), &to.name).await?;
+        rig.move_ip(
+            MoveKind::Failover,
+            rig.cluster.layout().floating_ip.as_str(),
+            &to.name,
+        )
+        .await?;
     }
     sleep(FAULT_LASTS).await; // the last incident reports follow their moves
     faults::repair(rig).await
@@ -123,7 +154,8 @@ async fn send_requests(layout: &Layout, counts: &Cell<(u64, u64)>) -> Infallible
         number += 1;
         let client = layout.client(number);
         let is_served = if number % 10 == 0 {
-            let socket = join_room(client, layout.floating, &format!("room-{number}"), number).await;
+            let socket =
+                join_room(client, layout.floating, &format!("room-{number}"), number).await;
             sockets.truncate(SOCKETS_OPEN - 1);
             socket.map(|socket| sockets.push_front(socket)).is_some()
         } else {
@@ -131,7 +163,12 @@ async fn send_requests(layout: &Layout, counts: &Cell<(u64, u64)>) -> Infallible
                 .await
                 .is_ok_and(|page| page.status == 200)
         };
-        counts.update(|(served, failed)| (served + u64::from(is_served), failed + u64::from(!is_served)));
+        counts.update(|(served, failed)| {
+            (
+                served + u64::from(is_served),
+                failed + u64::from(!is_served),
+            )
+        });
         sleep(CLIENT_PAUSE).await;
     }
 }

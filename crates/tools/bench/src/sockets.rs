@@ -65,21 +65,41 @@ pub(crate) fn echo(
         let until = began + lasts;
         let mut all = JoinSet::new();
         for socket in sockets {
-            all.spawn_local(ping_pong(socket, Bytes::from(vec![b'm'; bytes]), until, Rc::clone(&times)));
+            all.spawn_local(ping_pong(
+                socket,
+                Bytes::from(vec![b'm'; bytes]),
+                until,
+                Rc::clone(&times),
+            ));
         }
         let lost = count_lost(all, lasts + MARGIN, |is_complete| is_complete).await;
         let seconds = began.elapsed().as_secs_f64();
         let mut times = times.take();
         times.sort_unstable();
-        let at = |percent| times.get(times.len() * percent / 100).copied().unwrap_or_default();
-        Ok(EchoResult { good: times.len() as u64, lost, seconds, p50_us: at(50), p99_us: at(99) })
+        let at = |percent| {
+            times
+                .get(times.len() * percent / 100)
+                .copied()
+                .unwrap_or_default()
+        };
+        Ok(EchoResult {
+            good: times.len() as u64,
+            lost,
+            seconds,
+            p50_us: at(50),
+            p99_us: at(99),
+        })
     })?;
     println_json(&echoed)
 }
 
 /// Returns the number of clients that fail, or that do not end within `limit`. One timer serves all of them, so a
 /// message has no additional cost.
-async fn count_lost<T: 'static>(mut clients: JoinSet<T>, limit: Duration, is_good: fn(T) -> bool) -> u64 {
+async fn count_lost<T: 'static>(
+    mut clients: JoinSet<T>,
+    limit: Duration,
+    is_good: fn(T) -> bool,
+) -> u64 {
     let mut lost = clients.len() as u64;
     let all_ended = async {
         while let Some(ended) = clients.join_next().await {
@@ -90,7 +110,12 @@ async fn count_lost<T: 'static>(mut clients: JoinSet<T>, limit: Duration, is_goo
     lost
 }
 
-async fn ping_pong(mut socket: Socket, text: Bytes, until: Instant, times: Rc<RefCell<Vec<u64>>>) -> bool {
+async fn ping_pong(
+    mut socket: Socket,
+    text: Bytes,
+    until: Instant,
+    times: Rc<RefCell<Vec<u64>>>,
+) -> bool {
     while Instant::now() < until {
         let sent = Instant::now();
         if socket.send(Message::Binary(text.clone())).await.is_err() {
@@ -98,7 +123,9 @@ async fn ping_pong(mut socket: Socket, text: Bytes, until: Instant, times: Rc<Re
         }
         match socket.next().await {
             Some(Ok(Message::Binary(back))) if back.len() == text.len() => {
-                times.borrow_mut().push(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
+                times
+                    .borrow_mut()
+                    .push(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
             }
             _ => return false,
         }
@@ -111,14 +138,20 @@ pub(crate) fn idle(at: SocketAddr, tls: bool, connections: usize) -> io::Result<
     block_on(async {
         let sockets = open(at, tls, connections).await?;
         println_json(&sockets.len())?;
-        tokio::task::spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new())).await.ok();
+        tokio::task::spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new()))
+            .await
+            .ok();
         drop(sockets);
         Ok(())
     })
 }
 
 /// Performs TLS handshakes repeatedly, eight at a time, and prints the result.
-pub(crate) fn handshakes(at: SocketAddr, key_exchange: KeyExchange, lasts: Duration) -> io::Result<()> {
+pub(crate) fn handshakes(
+    at: SocketAddr,
+    key_exchange: KeyExchange,
+    lasts: Duration,
+) -> io::Result<()> {
     let shaken = block_on(async {
         let connector = connector(key_exchange)?;
         let times = Rc::new(RefCell::new(Vec::new()));
@@ -130,7 +163,9 @@ pub(crate) fn handshakes(at: SocketAddr, key_exchange: KeyExchange, lasts: Durat
                 while began.elapsed() < lasts {
                     let sent = Instant::now();
                     shake_hands(at, &connector).await?;
-                    times.borrow_mut().push(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
+                    times
+                        .borrow_mut()
+                        .push(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
                 }
                 io::Result::Ok(())
             });
@@ -139,8 +174,19 @@ pub(crate) fn handshakes(at: SocketAddr, key_exchange: KeyExchange, lasts: Durat
         let seconds = began.elapsed().as_secs_f64();
         let mut times = times.take();
         times.sort_unstable();
-        let at = |percent| times.get(times.len() * percent / 100).copied().unwrap_or_default();
-        Ok(EchoResult { good: times.len() as u64, lost, seconds, p50_us: at(50), p99_us: at(99) })
+        let at = |percent| {
+            times
+                .get(times.len() * percent / 100)
+                .copied()
+                .unwrap_or_default()
+        };
+        Ok(EchoResult {
+            good: times.len() as u64,
+            lost,
+            seconds,
+            p50_us: at(50),
+            p99_us: at(99),
+        })
     })?;
     println_json(&shaken)
 }
@@ -160,13 +206,17 @@ fn connector(key_exchange: KeyExchange) -> io::Result<TlsConnector> {
 pub(crate) fn client_config(key_exchange: KeyExchange) -> io::Result<ClientConfig> {
     let mut provider = twinsite_connector::crypto_provider();
     // Use the order of browsers. With the order of rustls, servers without post-quantum keys would choose the slow P-384.
-    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    provider
+        .kx_groups
+        .sort_by_key(|group| group.name() == NamedGroup::secp384r1);
     provider
         .kx_groups
         .retain(|group| key_exchange == KeyExchange::Browser || group.name() == NamedGroup::X25519);
     let provider = Arc::new(provider);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
-    let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
+    let builder = builder
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(io::Error::other)?;
     // Skip verification, because only the server is measured.
     let mut config = builder
         .dangerous()
@@ -210,7 +260,9 @@ async fn open(at: SocketAddr, tls: bool, connections: usize) -> io::Result<Vec<S
 }
 
 fn block_on<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     LocalSet::new().block_on(&runtime, work)
 }
 
@@ -232,6 +284,9 @@ mod tests {
         clients.spawn(async { true });
         clients.spawn(async { false });
         clients.spawn(std::future::pending());
-        assert_eq!(count_lost(clients, Duration::from_millis(50), |is_good| is_good).await, 2);
+        assert_eq!(
+            count_lost(clients, Duration::from_millis(50), |is_good| is_good).await,
+            2
+        );
     }
 }

@@ -17,15 +17,24 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
 /// Paths and their response sizes, in bytes.
-pub(crate) const SIZES: [(&str, usize); 4] =
-    [("/small", 128), ("/64k", 64 * 1024), ("/10m", 10 * 1024 * 1024), ("/health", 2)];
+pub(crate) const SIZES: [(&str, usize); 4] = [
+    ("/small", 128),
+    ("/64k", 64 * 1024),
+    ("/10m", 10 * 1024 * 1024),
+    ("/health", 2),
+];
 /// Path of the WebSocket echo.
 pub(crate) const ECHO: &str = "/echo";
 
 /// Serves on all these addresses until the process ends.
 pub(crate) fn serve(addresses: &[SocketAddr]) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let listeners = addresses.iter().map(std::net::TcpListener::bind).collect::<Result<Vec<_>, _>>()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let listeners = addresses
+        .iter()
+        .map(std::net::TcpListener::bind)
+        .collect::<Result<Vec<_>, _>>()?;
     LocalSet::new().block_on(&runtime, async {
         let bodies: [Bytes; SIZES.len()] = SIZES.map(|(_, size)| Bytes::from(vec![b'x'; size]));
         for listener in listeners {
@@ -76,7 +85,10 @@ fn answer(mut request: Request<Incoming>, bodies: &[Bytes; SIZES.len()]) -> Resp
 }
 
 fn echo(request: &mut Request<Incoming>) -> Response<Full<Bytes>> {
-    let key = request.headers().get(header::SEC_WEBSOCKET_KEY).map(|key| derive_accept_key(key.as_bytes()));
+    let key = request
+        .headers()
+        .get(header::SEC_WEBSOCKET_KEY)
+        .map(|key| derive_accept_key(key.as_bytes()));
     let accept = key.and_then(|key| HeaderValue::from_str(&key).ok());
     let mut response = Response::new(Full::default());
     let Some(accept) = accept else {
@@ -86,7 +98,8 @@ fn echo(request: &mut Request<Incoming>) -> Response<Full<Bytes>> {
     let upgrade = hyper::upgrade::on(request);
     spawn_local(async move {
         let Ok(upgraded) = upgrade.await else { return };
-        let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
+        let socket =
+            WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
         let (mut out, mut heard) = socket.split();
         while let Some(Ok(message)) = heard.next().await {
             if (message.is_text() || message.is_binary()) && out.send(message).await.is_err() {

@@ -27,8 +27,10 @@ struct Resource(&'static str, fn(&Usage) -> f64, f64);
 impl Usage {
     /// Measures processes and their data directory.
     pub(crate) fn of(at: f64, processes: &BTreeSet<u32>, data: &Path) -> Self {
-        let descriptors =
-            processes.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten();
+        let descriptors = processes
+            .iter()
+            .filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok())
+            .flatten();
         Self {
             at,
             memory_mb: accounting::anonymous_memory(processes) as f64 / 1e6,
@@ -39,9 +41,14 @@ impl Usage {
 }
 
 fn allocated_bytes(path: &Path) -> u64 {
-    let within =
-        fs::read_dir(path).into_iter().flatten().flatten().map(|entry| allocated_bytes(&entry.path()));
-    path.metadata().map_or(0, |metadata| metadata.blocks() * 512) + within.sum::<u64>()
+    let within = fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| allocated_bytes(&entry.path()));
+    path.metadata()
+        .map_or(0, |metadata| metadata.blocks() * 512)
+        + within.sum::<u64>()
 }
 
 /// The samples of each node, oldest first.
@@ -56,12 +63,18 @@ pub(crate) struct UsageHistory {
 fn ends(samples: &[Usage], value: fn(&Usage) -> f64) -> (f64, f64) {
     let count = samples.len().div_ceil(4);
     let mean = |part: &[Usage]| part.iter().map(value).sum::<f64>() / count as f64;
-    (mean(&samples[..count]), mean(&samples[samples.len() - count..]))
+    (
+        mean(&samples[..count]),
+        mean(&samples[samples.len() - count..]),
+    )
 }
 
 impl UsageHistory {
     pub(crate) const fn new(handles: &'static str) -> Self {
-        Self { handles, samples: BTreeMap::new() }
+        Self {
+            handles,
+            samples: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn add(&mut self, node: &str, usage: Usage) {
@@ -99,19 +112,29 @@ impl UsageHistory {
         if grown.is_empty() {
             Ok(())
         } else {
-            Err(BenchError::Unexpected(format!("resources have grown: {}", grown.join("; "))))
+            Err(BenchError::Unexpected(format!(
+                "resources have grown: {}",
+                grown.join("; ")
+            )))
         }
     }
 
     pub(crate) fn table(&self) -> String {
-        let titles = self.resources().map(|Resource(title, ..)| format!("{title}: start | end")).join(" | ");
+        let titles = self
+            .resources()
+            .map(|Resource(title, ..)| format!("{title}: start | end"))
+            .join(" | ");
         let mut text = format!("| node | {titles} |\n|---|{}\n", "---:|".repeat(6));
         for (node, samples) in &self.samples {
-            let cells = self.resources().map(|Resource(_, value, _)| ends(samples, value));
+            let cells = self
+                .resources()
+                .map(|Resource(_, value, _)| ends(samples, value));
             writeln!(
                 text,
                 "| {node} | {} |",
-                cells.map(|(first, last)| format!("{first:.1} | {last:.1}")).join(" | ")
+                cells
+                    .map(|(first, last)| format!("{first:.1} | {last:.1}"))
+                    .join(" | ")
             )
             .ok();
         }
@@ -122,7 +145,10 @@ impl UsageHistory {
         let chart = |Resource(title, value, _)| {
             let line = |(node, samples): (&String, &Vec<Usage>)| Line {
                 name: node.clone(),
-                points: samples.iter().map(|usage| (usage.at, value(usage))).collect(),
+                points: samples
+                    .iter()
+                    .map(|usage| (usage.at, value(usage)))
+                    .collect(),
             };
             Chart {
                 title: title.to_owned(),
@@ -143,12 +169,25 @@ mod tests {
         let mut history = UsageHistory::new("descriptors");
         for n in 0..100_u32 {
             let (memory_mb, disk_mb) = (20.0 + f64::from(n) / 10.0, 10.0 + f64::from(n % 10));
-            history.add("gra-1", Usage { at: n.into(), memory_mb, disk_mb, handles: 50.0 });
+            history.add(
+                "gra-1",
+                Usage {
+                    at: n.into(),
+                    memory_mb,
+                    disk_mb,
+                    handles: 50.0,
+                },
+            );
         }
         assert_eq!(
             history.check_flat().unwrap_err().to_string(),
             "resources have grown: gra-1: memory, MB: 21.2 to 28.7"
         );
-        assert!(history.since(90.0).table().contains("| gra-1 | 29.1 | 29.8 |"));
+        assert!(
+            history
+                .since(90.0)
+                .table()
+                .contains("| gra-1 | 29.1 | 29.8 |")
+        );
     }
 }

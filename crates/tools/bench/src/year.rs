@@ -43,7 +43,11 @@ pub(crate) fn run(options: &YearOptions) -> Result<(), BenchError> {
     simulated.map_err(BenchError::Unexpected)?;
     let settled = history.since(WARM_UP.as_secs_f64() / 3_600.0);
     let counts = last.map(|last| {
-        let events: Vec<_> = last.events.iter().map(|(event, count)| format!("{event:?} {count}")).collect();
+        let events: Vec<_> = last
+            .events
+            .iter()
+            .map(|(event, count)| format!("{event:?} {count}"))
+            .collect();
         format!(
             "Events: {}. They caused {} moves and {} log entries.",
             events.join(", "),
@@ -52,7 +56,11 @@ pub(crate) fn run(options: &YearOptions) -> Result<(), BenchError> {
         )
     });
     let table = format!("{}\n{}\n", settled.table(), counts.unwrap_or_default());
-    ResultFolder::new(options.keep.as_deref(), "year").save(&history, &table, &[history.charts("hours")])?;
+    ResultFolder::new(options.keep.as_deref(), "year").save(
+        &history,
+        &table,
+        &[history.charts("hours")],
+    )?;
     anstream::print!("{table}");
     settled.check_flat()
 }

@@ -17,7 +17,10 @@ pub fn config() -> ProptestConfig {
     if std::env::var_os("PROPTEST_CASES").is_some() {
         default
     } else {
-        ProptestConfig { cases: CASES, ..default }
+        ProptestConfig {
+            cases: CASES,
+            ..default
+        }
     }
 }
 
@@ -40,8 +43,15 @@ pub fn corpus(folder: impl AsRef<Path>, ending: &str) -> Vec<Vec<u8>> {
         }
     }
     files.sort();
-    let corpus: Vec<_> = files.iter().filter_map(|path| std::fs::read(path).ok()).collect();
-    assert!(!corpus.is_empty(), "no .{ending} files in {}", folder.as_ref().display());
+    let corpus: Vec<_> = files
+        .iter()
+        .filter_map(|path| std::fs::read(path).ok())
+        .collect();
+    assert!(
+        !corpus.is_empty(),
+        "no .{ending} files in {}",
+        folder.as_ref().display()
+    );
     corpus
 }
 
@@ -54,13 +64,20 @@ enum ByteMutation {
     Remove(Index, usize),
     Repeat(Index, usize, usize),
     Cut(Index),
-    Splice { at: Index, from: Index, begin: Index, length: usize },
+    Splice {
+        at: Index,
+        from: Index,
+        begin: Index,
+        length: usize,
+    },
 }
 
 fn mutation() -> impl Strategy<Value = ByteMutation> {
     // Boundary values and delimiters are more likely to find bugs.
-    let byte =
-        prop_oneof![any::<u8>(), prop::sample::select(vec![0, 1, 0x7f, 0x80, 0xff, b'"', b'\n', b'[', b'='])];
+    let byte = prop_oneof![
+        any::<u8>(),
+        prop::sample::select(vec![0, 1, 0x7f, 0x80, 0xff, b'"', b'\n', b'[', b'='])
+    ];
     prop_oneof![
         (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| ByteMutation::Flip(at, 1 << bit)),
         (any::<Index>(), byte.clone()).prop_map(|(at, byte)| ByteMutation::Set(at, byte)),
@@ -70,8 +87,14 @@ fn mutation() -> impl Strategy<Value = ByteMutation> {
         (any::<Index>(), 1_usize..64, 1_usize..20)
             .prop_map(|(at, length, times)| ByteMutation::Repeat(at, length, times)),
         any::<Index>().prop_map(ByteMutation::Cut),
-        (any::<Index>(), any::<Index>(), any::<Index>(), 1_usize..256)
-            .prop_map(|(at, from, begin, length)| ByteMutation::Splice { at, from, begin, length }),
+        (any::<Index>(), any::<Index>(), any::<Index>(), 1_usize..256).prop_map(
+            |(at, from, begin, length)| ByteMutation::Splice {
+                at,
+                from,
+                begin,
+                length
+            }
+        ),
     ]
 }
 
@@ -82,7 +105,10 @@ fn mutation() -> impl Strategy<Value = ByteMutation> {
 /// If there are no examples.
 pub fn mutated(corpus: Vec<Vec<u8>>) -> BoxedStrategy<Vec<u8>> {
     assert!(!corpus.is_empty(), "no examples");
-    (any::<Index>(), prop::collection::vec(mutation(), 0..=DAMAGES_MAX))
+    (
+        any::<Index>(),
+        prop::collection::vec(mutation(), 0..=DAMAGES_MAX),
+    )
         .prop_map(move |(which, damages)| {
             let mut bytes = which.get(&corpus).clone();
             for damage in damages {
@@ -116,7 +142,12 @@ fn apply(bytes: &mut Vec<u8>, damage: ByteMutation, corpus: &[Vec<u8>]) {
             bytes.splice(at..at, part);
         }
         ByteMutation::Cut(at) => bytes.truncate(place(at, bytes)),
-        ByteMutation::Splice { at, from, begin, length } => {
+        ByteMutation::Splice {
+            at,
+            from,
+            begin,
+            length,
+        } => {
             let other = from.get(corpus);
             let begin = place(begin, other);
             let end = (begin + length).min(other.len());
@@ -138,9 +169,13 @@ mod tests {
         let corpus = vec![b"one example".to_vec(), b"another".to_vec()];
         let inputs = mutated(corpus.clone());
         let mut runner = TestRunner::deterministic();
-        let seen: Vec<_> = (0..500).map(|_| inputs.new_tree(&mut runner).unwrap().current()).collect();
+        let seen: Vec<_> = (0..500)
+            .map(|_| inputs.new_tree(&mut runner).unwrap().current())
+            .collect();
         assert!(corpus.iter().all(|example| seen.contains(example)));
         assert!(seen.iter().collect::<BTreeSet<_>>().len() > 300);
-        assert!(seen.iter().any(|bytes| bytes.len() > 20) && seen.iter().any(|bytes| bytes.len() < 4));
+        assert!(
+            seen.iter().any(|bytes| bytes.len() > 20) && seen.iter().any(|bytes| bytes.len() < 4)
+        );
     }
 }

@@ -104,9 +104,23 @@ struct Node {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Message {
-    Renew { node: usize, incarnation: u8, token: Token, sent: u8 },
-    Grant { node: usize, incarnation: u8, token: Token, sent: u8 },
-    Released { node: usize, incarnation: u8, token: Token },
+    Renew {
+        node: usize,
+        incarnation: u8,
+        token: Token,
+        sent: u8,
+    },
+    Grant {
+        node: usize,
+        incarnation: u8,
+        token: Token,
+        sent: u8,
+    },
+    Released {
+        node: usize,
+        incarnation: u8,
+        token: Token,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -151,8 +165,22 @@ impl Lease {
 
     /// Whether a leader grants a renewal at the end of its quorum round. The round may have been confirmed
     /// before a successor was elected, and be processed only now.
-    fn grants(&self, world: &ModelState, leader: usize, renewal: Message, was_revoked: bool) -> bool {
-        let Message::Renew { node, incarnation, token, .. } = renewal else { return false };
+    fn grants(
+        &self,
+        world: &ModelState,
+        leader: usize,
+        renewal: Message,
+        was_revoked: bool,
+    ) -> bool {
+        let Message::Renew {
+            node,
+            incarnation,
+            token,
+            ..
+        } = renewal
+        else {
+            return false;
+        };
         let this = &world.leaders[leader];
         // A deposed leader decides from the newest state that it knows.
         let agreed = &world.agreed;
@@ -173,7 +201,11 @@ impl Lease {
     /// Whether the leader may conclude that the former owner can no longer answer.
     fn is_fenced(&self, world: &ModelState) -> bool {
         let leader = &world.leaders[world.elected];
-        let wait = if self.rule(OmittedRule::Drift) { WAIT } else { LEASE };
+        let wait = if self.rule(OmittedRule::Drift) {
+            WAIT
+        } else {
+            LEASE
+        };
         let since = match leader.last_grant {
             Some(granted) => granted,
             None if self.rule(OmittedRule::NewTermWaits) => leader.elected_at,
@@ -188,7 +220,11 @@ impl Model for Lease {
     type Action = Action;
 
     fn init_states(&self) -> Vec<ModelState> {
-        let leader = Leader { believes: true, knows: 1, ..Leader::default() };
+        let leader = Leader {
+            believes: true,
+            knows: 1,
+            ..Leader::default()
+        };
         vec![ModelState {
             now: 0,
             elected: 0,
@@ -196,7 +232,10 @@ impl Model for Lease {
             agreed: CommittedState {
                 owner: 0,
                 incarnation: 0,
-                token: Token { generation: 1, epoch: 1 },
+                token: Token {
+                    generation: 1,
+                    epoch: 1,
+                },
                 revoked: false,
                 fenced: false,
             },
@@ -218,8 +257,10 @@ impl Model for Lease {
         }
         for node in 0..2 {
             let waits = |message: &Message| matches!(message, Message::Renew { node: of, .. } | Message::Grant { node: of, .. } if *of == node);
-            let is_renewing =
-                world.leaders.iter().any(|leader| leader.round.is_some_and(|(renewal, _)| waits(&renewal)));
+            let is_renewing = world
+                .leaders
+                .iter()
+                .any(|leader| leader.round.is_some_and(|(renewal, _)| waits(&renewal)));
             if !is_renewing && !world.messages.iter().any(waits) {
                 actions.push(Action::Send(node));
             }
@@ -296,7 +337,10 @@ impl Model for Lease {
                 let token = match this.answers {
                     Some((token, _)) => token,
                     None if world.agreed.owner == node => world.agreed.token,
-                    None => Token { generation: 1, epoch: 1 },
+                    None => Token {
+                        generation: 1,
+                        epoch: 1,
+                    },
                 };
                 let given = node == 0 || token.epoch > 1 && world.agreed.owner == node;
                 let its_incarnation = this.incarnation == 0
@@ -306,7 +350,12 @@ impl Model for Lease {
                     return None;
                 }
                 let (incarnation, sent) = (this.incarnation, world.now);
-                world.messages.insert(Message::Renew { node, incarnation, token, sent });
+                world.messages.insert(Message::Renew {
+                    node,
+                    incarnation,
+                    token,
+                    sent,
+                });
             }
             Action::RoundBegins(leader, message) => {
                 let confirmed = leader == world.elected || !self.rule(OmittedRule::FreshRound);
@@ -323,18 +372,43 @@ impl Model for Lease {
             }
             Action::RoundEnds(leader) => {
                 let (message, was_revoked) = world.leaders[leader].round.take()?;
-                let Message::Renew { node, incarnation, token, sent } = message else { return None };
+                let Message::Renew {
+                    node,
+                    incarnation,
+                    token,
+                    sent,
+                } = message
+                else {
+                    return None;
+                };
                 let old = self.grants_of_older_generation(&world, leader, message);
                 if !self.grants(&world, leader, message, was_revoked) && !old {
                     return Some(world);
                 }
-                world.messages.insert(Message::Grant { node, incarnation, token, sent });
+                world.messages.insert(Message::Grant {
+                    node,
+                    incarnation,
+                    token,
+                    sent,
+                });
                 world.leaders[leader].last_grant = Some(world.now);
             }
             Action::GrantArrives(message) => {
-                let Message::Grant { node, incarnation, token, sent } = message else { return None };
+                let Message::Grant {
+                    node,
+                    incarnation,
+                    token,
+                    sent,
+                } = message
+                else {
+                    return None;
+                };
                 world.messages.remove(&message);
-                let from = if self.rule(OmittedRule::LeaseFromSend) { sent } else { world.now };
+                let from = if self.rule(OmittedRule::LeaseFromSend) {
+                    sent
+                } else {
+                    world.now
+                };
                 let end = from + LEASE + DRIFT;
                 let this = &mut world.nodes[node];
                 let counts = this.incarnation == incarnation && !self.has_ended(this, token);
@@ -365,15 +439,23 @@ impl Model for Lease {
                 let incarnation = world.nodes[node].incarnation;
                 let token = match (world.nodes[node].ended, world.nodes[node].answers) {
                     (Some(token), _) => token,
-                    (None, Some((token, _))) if !self.rule(OmittedRule::StopBeforeReleased) => token,
+                    (None, Some((token, _))) if !self.rule(OmittedRule::StopBeforeReleased) => {
+                        token
+                    }
                     _ => return None,
                 };
-                if !world.messages.insert(Message::Released { node, incarnation, token }) {
+                if !world.messages.insert(Message::Released {
+                    node,
+                    incarnation,
+                    token,
+                }) {
                     return None;
                 }
             }
             Action::ReleaseArrives(leader, message) => {
-                let Message::Released { node, token, .. } = message else { return None };
+                let Message::Released { node, token, .. } = message else {
+                    return None;
+                };
                 let this = &mut world.leaders[leader];
                 if !this.believes
                     || this.heard_released
@@ -393,7 +475,11 @@ impl Model for Lease {
                 this.incarnation += 1;
                 this.ended = None;
                 if let Some((token, _)) = held {
-                    world.messages.insert(Message::Released { node, incarnation, token });
+                    world.messages.insert(Message::Released {
+                        node,
+                        incarnation,
+                        token,
+                    });
                 }
             }
             Action::CompleteFence => {
@@ -408,7 +494,10 @@ impl Model for Lease {
                 }
                 let owner = 1 - world.agreed.owner;
                 let generation = if world.recovered { 2 } else { 1 };
-                let token = Token { generation, epoch: 2 };
+                let token = Token {
+                    generation,
+                    epoch: 2,
+                };
                 world.agreed = CommittedState {
                     owner,
                     incarnation: world.nodes[owner].incarnation,
@@ -418,7 +507,11 @@ impl Model for Lease {
                 };
                 let leader = &mut world.leaders[world.elected];
                 leader.knows = 2;
-                (leader.proposed_revoke, leader.heard_released, leader.last_grant) = (false, false, None);
+                (
+                    leader.proposed_revoke,
+                    leader.heard_released,
+                    leader.last_grant,
+                ) = (false, false, None);
             }
         }
         Some(world)
@@ -427,18 +520,31 @@ impl Model for Lease {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("at most one node answers", |_, world: &ModelState| {
-                world.nodes.iter().filter(|node| node.answers.is_some()).count() <= 1
+                world
+                    .nodes
+                    .iter()
+                    .filter(|node| node.answers.is_some())
+                    .count()
+                    <= 1
             }),
             // These show that the bounds are wide enough to reach the interesting states.
-            Property::sometimes("the address moves and the new owner answers", |_, world: &ModelState| {
-                world.nodes[1].answers.is_some_and(|(token, _)| token.epoch == 2)
-            }),
+            Property::sometimes(
+                "the address moves and the new owner answers",
+                |_, world: &ModelState| {
+                    world.nodes[1]
+                        .answers
+                        .is_some_and(|(token, _)| token.epoch == 2)
+                },
+            ),
             Property::sometimes("a recovered cluster answers", |_, world: &ModelState| {
-                world.nodes[1].answers.is_some_and(|(token, _)| token.generation == 2)
+                world.nodes[1]
+                    .answers
+                    .is_some_and(|(token, _)| token.generation == 2)
             }),
-            Property::sometimes("a released address moves immediately", |_, world: &ModelState| {
-                world.agreed.token.epoch == 2 && world.now == 0
-            }),
+            Property::sometimes(
+                "a released address moves immediately",
+                |_, world: &ModelState| world.agreed.token.epoch == 2 && world.now == 0,
+            ),
         ]
     }
 }
@@ -446,8 +552,15 @@ impl Model for Lease {
 impl Lease {
     /// Without the generation rule, the old majority returns unaware of the recovery. Its leader then grants
     /// from the old generation's state, in which the old owner still owns the address.
-    fn grants_of_older_generation(&self, world: &ModelState, leader: usize, renewal: Message) -> bool {
-        let Message::Renew { node, token, .. } = renewal else { return false };
+    fn grants_of_older_generation(
+        &self,
+        world: &ModelState,
+        leader: usize,
+        renewal: Message,
+    ) -> bool {
+        let Message::Renew { node, token, .. } = renewal else {
+            return false;
+        };
         let old = world.recovered
             && leader == 0
             && world.leaders[0].believes
@@ -463,17 +576,24 @@ fn threads() -> usize {
 #[test]
 fn with_every_rule_no_two_nodes_ever_answer() {
     let checker = Lease(None).checker().threads(threads()).spawn_bfs().join();
-    println!("{} states, {} of them different", checker.state_count(), checker.unique_state_count());
+    println!(
+        "{} states, {} of them different",
+        checker.state_count(),
+        checker.unique_state_count()
+    );
     checker.assert_properties();
 }
 
 #[test]
 fn without_any_one_rule_two_nodes_answer() {
     for rule in OmittedRule::ALL {
-        let checker = Lease(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
+        let checker = Lease(Some(rule))
+            .checker()
+            .finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("at most one node answers");
-        let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and no invariant is violated"));
+        let path = found
+            .unwrap_or_else(|| panic!("{rule:?} can be left out, and no invariant is violated"));
         println!("without {rule:?}: {:?}", path.into_actions());
     }
 }

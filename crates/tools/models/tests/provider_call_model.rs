@@ -145,12 +145,17 @@ impl ProviderCallModel {
     fn is_mine(&self, world: &ModelState, node: usize) -> Option<ModelCall> {
         let this = &world.nodes[node];
         let call = this.knows?;
-        let same_incarnation = call.incarnation == this.incarnation || !self.rule(OmittedRule::Incarnation);
+        let same_incarnation =
+            call.incarnation == this.incarnation || !self.rule(OmittedRule::Incarnation);
         (call.by == node && same_incarnation && this.ended < call.id).then_some(call)
     }
 
     fn waited(&self, world: &ModelState) -> bool {
-        let wait = if self.rule(OmittedRule::Drift) { WAIT } else { TIMEOUT };
+        let wait = if self.rule(OmittedRule::Drift) {
+            WAIT
+        } else {
+            TIMEOUT
+        };
         let since = match world.recalled_at {
             Some(at) => at,
             None if self.rule(OmittedRule::NewTermWaits) => return false,
@@ -165,7 +170,12 @@ impl Model for ProviderCallModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<ModelState> {
-        let node = Node { incarnation: 0, phase: Phase::Idle, ended: 0, knows: None };
+        let node = Node {
+            incarnation: 0,
+            phase: Phase::Idle,
+            ended: 0,
+            knows: None,
+        };
         vec![ModelState {
             now: 0,
             term: 1,
@@ -222,15 +232,23 @@ impl Model for ProviderCallModel {
                 world.term = 2;
                 // The new leader sees the committed state and counts from now, on its own clock.
                 let recalled = world.call.is_some_and(|call| call.recalled);
-                world.recalled_at = (recalled && self.rule(OmittedRule::NewTermWaits)).then_some(world.now);
+                world.recalled_at =
+                    (recalled && self.rule(OmittedRule::NewTermWaits)).then_some(world.now);
             }
             Action::Send(by) => {
-                if world.last_call == CALLS || (world.call.is_some() && self.rule(OmittedRule::OneAtATime)) {
+                if world.last_call == CALLS
+                    || (world.call.is_some() && self.rule(OmittedRule::OneAtATime))
+                {
                     return None;
                 }
                 world.last_call += 1;
                 let incarnation = world.nodes[by].incarnation;
-                world.call = Some(ModelCall { id: world.last_call, by, incarnation, recalled: false });
+                world.call = Some(ModelCall {
+                    id: world.last_call,
+                    by,
+                    incarnation,
+                    recalled: false,
+                });
                 world.recalled_at = None;
             }
             Action::Recall => {
@@ -247,7 +265,8 @@ impl Model for ProviderCallModel {
             Action::HearEnd(node) => {
                 let call = world.call?;
                 let this = &world.nodes[node];
-                if call.by != node || call.incarnation != this.incarnation || this.ended != call.id {
+                if call.by != node || call.incarnation != this.incarnation || this.ended != call.id
+                {
                     return None;
                 }
                 (world.call, world.recalled_at) = (None, None);
@@ -264,29 +283,47 @@ impl Model for ProviderCallModel {
                     return None;
                 }
                 world.nodes[node].phase = if self.rule(OmittedRule::Recheck) {
-                    Phase::Asked { id: call.id, at: world.now }
+                    Phase::Asked {
+                        id: call.id,
+                        at: world.now,
+                    }
                 } else {
-                    Phase::Confirmed { id: call.id, at: world.now }
+                    Phase::Confirmed {
+                        id: call.id,
+                        at: world.now,
+                    }
                 };
             }
             Action::QuorumAnswers(node) => {
-                let Phase::Asked { id, at } = world.nodes[node].phase else { return None };
+                let Phase::Asked { id, at } = world.nodes[node].phase else {
+                    return None;
+                };
                 let recalled = |call: &ModelCall| call.recalled && self.rule(OmittedRule::Recall);
-                let stands = world.call.is_some_and(|call| call.id == id && !recalled(&call));
+                let stands = world
+                    .call
+                    .is_some_and(|call| call.id == id && !recalled(&call));
                 world.nodes[node].phase = Phase::Answered { id, at, stands };
             }
             Action::AnswerArrives(node) => {
-                let Phase::Answered { id, at, stands } = world.nodes[node].phase else { return None };
+                let Phase::Answered { id, at, stands } = world.nodes[node].phase else {
+                    return None;
+                };
                 let this = &mut world.nodes[node];
                 if stands {
-                    let at = if self.rule(OmittedRule::FromTheQuestion) { at } else { world.now };
+                    let at = if self.rule(OmittedRule::FromTheQuestion) {
+                        at
+                    } else {
+                        world.now
+                    };
                     this.phase = Phase::Confirmed { id, at };
                 } else {
                     (this.phase, this.ended) = (Phase::Idle, id);
                 }
             }
             Action::Call(node) => {
-                let Phase::Confirmed { id, at } = world.nodes[node].phase else { return None };
+                let Phase::Confirmed { id, at } = world.nodes[node].phase else {
+                    return None;
+                };
                 let until = at + TIMEOUT + DRIFT;
                 if world.now >= until && self.rule(OmittedRule::BeginInTime) {
                     (world.nodes[node].phase, world.nodes[node].ended) = (Phase::Idle, id);
@@ -297,13 +334,19 @@ impl Model for ProviderCallModel {
                 world.nodes[node].phase = Phase::Calling { id, until };
             }
             Action::ProviderAnswers(node) => {
-                let Phase::Calling { id, .. } = world.nodes[node].phase else { return None };
+                let Phase::Calling { id, .. } = world.nodes[node].phase else {
+                    return None;
+                };
                 (world.nodes[node].phase, world.nodes[node].ended) = (Phase::Idle, id);
             }
             Action::Restart(node) => {
                 // The restart also closes the node's connection to the provider.
-                world.nodes[node] =
-                    Node { incarnation: 1, phase: Phase::Idle, ended: 0, knows: world.nodes[node].knows };
+                world.nodes[node] = Node {
+                    incarnation: 1,
+                    phase: Phase::Idle,
+                    ended: 0,
+                    knows: world.nodes[node].knows,
+                };
             }
         }
         Some(world)
@@ -311,14 +354,18 @@ impl Model for ProviderCallModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("one call at a time, and in order", |_, world: &ModelState| {
-                let calling = |node: &&Node| matches!(node.phase, Phase::Calling { .. });
-                world.nodes.iter().filter(calling).count() <= 1 && !world.out_of_order
-            }),
+            Property::always(
+                "one call at a time, and in order",
+                |_, world: &ModelState| {
+                    let calling = |node: &&Node| matches!(node.phase, Phase::Calling { .. });
+                    world.nodes.iter().filter(calling).count() <= 1 && !world.out_of_order
+                },
+            ),
             // These show that the bounds are wide enough to reach the interesting states.
-            Property::sometimes("a call follows one that was waited out", |_, world: &ModelState| {
-                world.waited_out && world.newest_call > 1
-            }),
+            Property::sometimes(
+                "a call follows one that was waited out",
+                |_, world: &ModelState| world.waited_out && world.newest_call > 1,
+            ),
             Property::sometimes("a new leader waits one out", |_, world: &ModelState| {
                 world.waited_out && world.term == 2
             }),
@@ -335,18 +382,29 @@ fn threads() -> usize {
 
 #[test]
 fn with_all_rules_calls_are_serial_and_ordered() {
-    let checker = ProviderCallModel(None).checker().threads(threads()).spawn_bfs().join();
-    println!("{} states, {} of them different", checker.state_count(), checker.unique_state_count());
+    let checker = ProviderCallModel(None)
+        .checker()
+        .threads(threads())
+        .spawn_bfs()
+        .join();
+    println!(
+        "{} states, {} of them different",
+        checker.state_count(),
+        checker.unique_state_count()
+    );
     checker.assert_properties();
 }
 
 #[test]
 fn without_any_one_rule_calls_meet_or_overtake_each_other() {
     for rule in OmittedRule::ALL {
-        let checker = ProviderCallModel(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
+        let checker = ProviderCallModel(Some(rule))
+            .checker()
+            .finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("one call at a time, and in order");
-        let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and no invariant is violated"));
+        let path = found
+            .unwrap_or_else(|| panic!("{rule:?} can be left out, and no invariant is violated"));
         println!("without {rule:?}: {:?}", path.into_actions());
     }
 }

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use tonic_prost_build::FileDescriptorSet;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    crate_names()?.iter().try_for_each(|name| generate(name, &checked_in(name)))
+    crate_names()?
+        .iter()
+        .try_for_each(|name| generate(name, &checked_in(name)))
 }
 
 /// The folder in which the build script leaves one descriptor set for each crate.
@@ -16,11 +18,17 @@ fn descriptors() -> PathBuf {
 }
 
 fn crate_names() -> std::io::Result<Vec<String>> {
-    fs::read_dir(descriptors())?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    fs::read_dir(descriptors())?
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect()
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).map(Path::to_owned).unwrap_or_default()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(3)
+        .map(Path::to_owned)
+        .unwrap_or_default()
 }
 
 fn checked_in(name: &str) -> PathBuf {
@@ -29,15 +37,24 @@ fn checked_in(name: &str) -> PathBuf {
         "node" => "program",
         _ => "cluster",
     };
-    root().join("crates").join(group).join(name).join("generated")
+    root()
+        .join("crates")
+        .join(group)
+        .join(name)
+        .join("generated")
 }
 
 fn generate(name: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
     let descriptors = FileDescriptorSet::decode(fs::read(descriptors().join(name))?.as_slice())?;
     fs::create_dir_all(folder)?;
-    let mut builder = tonic_prost_build::configure().out_dir(folder).emit_rerun_if_changed(false);
+    let mut builder = tonic_prost_build::configure()
+        .out_dir(folder)
+        .emit_rerun_if_changed(false);
     match name {
-        "api" => fs::write(folder.join("twinsite.v1.binpb"), descriptors.encode_to_vec())?,
+        "api" => fs::write(
+            folder.join("twinsite.v1.binpb"),
+            descriptors.encode_to_vec(),
+        )?,
         "consensus" => builder = builder.bytes("."),
         _ => {}
     }

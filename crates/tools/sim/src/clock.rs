@@ -34,7 +34,14 @@ pub(crate) struct HostClock {
 impl HostClock {
     /// A clock that shows `start` now.
     pub(crate) fn new(start: u64, rate_ppm: i32) -> Self {
-        Self { since: 0, counted: start, rate_ppm, missed: 0, still: None, wall_error: 0 }
+        Self {
+            since: 0,
+            counted: start,
+            rate_ppm,
+            missed: 0,
+            still: None,
+            wall_error: 0,
+        }
     }
 
     fn rate(&self) -> u128 {
@@ -45,10 +52,14 @@ impl HostClock {
     pub(crate) fn undisturbed(&self, now: TrueTime) -> u64 {
         let passed = u128::from(now.abs_diff(self.since)) * self.rate();
         // Every poll reads the clock, and a division of 128 bits is slow.
-        let passed =
-            u64::try_from(passed).map_or_else(|_| passed / MILLION, |small| (small / 1_000_000).into());
+        let passed = u64::try_from(passed)
+            .map_or_else(|_| passed / MILLION, |small| (small / 1_000_000).into());
         // A pause may have begun before the last rate change; the current rate approximates its length well enough.
-        if now >= self.since { self.counted + passed as u64 } else { self.counted - passed as u64 }
+        if now >= self.since {
+            self.counted + passed as u64
+        } else {
+            self.counted - passed as u64
+        }
     }
 
     /// Returns the boot clock's value.
@@ -85,7 +96,9 @@ impl HostClock {
     /// Resumes the guest. The boot clock continues from its previous value, even if its rate changed
     /// meanwhile. Returns the time that the clock missed.
     pub(crate) fn resume(&mut self, now: TrueTime) -> Duration {
-        let Some(shown) = self.still.take() else { return Duration::ZERO };
+        let Some(shown) = self.still.take() else {
+            return Duration::ZERO;
+        };
         let gap = self.undisturbed(now) - self.missed - shown;
         self.missed += gap;
         Duration::from_nanos(gap)

@@ -1,6 +1,9 @@
 //! Simulation of whole clusters with the real consensus (openraft), under seeded faults.
 
-#![allow(clippy::expect_used, reason = "an inconsistent simulation panics, and its seed is reported")]
+#![allow(
+    clippy::expect_used,
+    reason = "an inconsistent simulation panics, and its seed is reported"
+)]
 
 mod calm;
 mod checks;

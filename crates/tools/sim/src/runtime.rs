@@ -5,7 +5,10 @@
 //! its clock runs) or killed (its tasks are dropped). A machine can be paused together with its clock. True
 //! time advances only when all tasks are idle.
 
-#![allow(clippy::expect_used, reason = "an inconsistent simulation panics, and its seed is reported")]
+#![allow(
+    clippy::expect_used,
+    reason = "an inconsistent simulation panics, and its seed is reported"
+)]
 
 mod executor;
 mod task;
@@ -60,11 +63,17 @@ impl AsyncRuntime for SimRuntime {
         Sleep::until(deadline)
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Timeout<F> {
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Timeout<F> {
         Timeout::new(future, Self::sleep(duration))
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: SimInstant, future: F) -> Timeout<F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: SimInstant,
+        future: F,
+    ) -> Timeout<F> {
         Timeout::new(future, Self::sleep_until(deadline))
     }
 

@@ -12,13 +12,18 @@ pub(crate) struct Trace {
 impl Trace {
     /// Records the timeline only on request, because it costs more than the simulation.
     pub(crate) fn new(timeline: bool) -> Self {
-        Self { hash: 0xcbf2_9ce4_8422_2325, lines: timeline.then(Vec::new) }
+        Self {
+            hash: 0xcbf2_9ce4_8422_2325,
+            lines: timeline.then(Vec::new),
+        }
     }
 
     /// Mixes the numbers that identify an event into the hash.
     pub(crate) fn mix(&mut self, numbers: &[u64]) {
         for number in numbers {
-            self.hash = (self.hash ^ number).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
+            self.hash = (self.hash ^ number)
+                .wrapping_mul(0x0000_0100_0000_01b3)
+                .rotate_left(23);
         }
     }
 

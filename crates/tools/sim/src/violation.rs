@@ -78,6 +78,10 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} at {:.6} s: {}", self.rule, self.at_seconds, self.detail)
+        write!(
+            f,
+            "{:?} at {:.6} s: {}",
+            self.rule, self.at_seconds, self.detail
+        )
     }
 }

@@ -1,12 +1,20 @@
 //! Whole clusters of the real consensus. `twinsite sim` runs many more seeds.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 use twinsite_sim::cluster::{Run, SeededBug, shrink};
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
     // Seed 4 begins with a run in which the founder loses its disk.
-    let first = if twinsite_test_support::is_strict() { 1 } else { 4 };
+    let first = if twinsite_test_support::is_strict() {
+        1
+    } else {
+        4
+    };
     for seed in first..=4 {
         let [one, other] = [(); 2].map(|()| Run::of(seed).execute());
         assert_eq!((one.violation, one.hash), (None, other.hash), "seed {seed}");
@@ -31,10 +39,16 @@ fn a_failing_run_is_shrunk() {
         let report = run.execute();
         report.violation.is_some() && (10..=25).contains(&report.events)
     };
-    let run = (1..1_000).map(|seed| Run::of(seed).with(mistake)).find(is_long).unwrap();
+    let run = (1..1_000)
+        .map(|seed| Run::of(seed).with(mistake))
+        .find(is_long)
+        .unwrap();
     let short = shrink(&run, |_| {}).unwrap();
     assert_eq!(breaks(&short), breaks(&run));
     let (left, all) = (short.only.unwrap().len() as u64, run.execute().events);
     assert!(left * 2 <= all, "{left} of {all}");
-    assert!(shrink(&Run::of(run.seed), |_| {}).is_none(), "without the seeded bug no rule is violated");
+    assert!(
+        shrink(&Run::of(run.seed), |_| {}).is_none(),
+        "without the seeded bug no rule is violated"
+    );
 }

@@ -26,15 +26,29 @@ fn every_seeded_bug_is_detected() {
     let mut mistakes = SeededBug::all();
     mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&filter));
     assert_ne!(mistakes, [], "there is no {filter}");
-    let searched = if std::env::var_os("TWINSITE_UPDATE_SEEDS").is_some() { WITHIN_CLUSTERS } else { 0 };
-    let mut stored: BTreeMap<String, u64> = serde_json::from_slice(&fs::read(SEEDS_FILE).unwrap()).unwrap();
-    stored.retain(|name, _| SeededBug::all().iter().any(|mistake| format!("{mistake:?}") == *name));
-    let (stored, missed, next) = (Mutex::new(stored), Mutex::new(Vec::new()), AtomicUsize::new(0));
+    let searched = if std::env::var_os("TWINSITE_UPDATE_SEEDS").is_some() {
+        WITHIN_CLUSTERS
+    } else {
+        0
+    };
+    let mut stored: BTreeMap<String, u64> =
+        serde_json::from_slice(&fs::read(SEEDS_FILE).unwrap()).unwrap();
+    stored.retain(|name, _| {
+        SeededBug::all()
+            .iter()
+            .any(|mistake| format!("{mistake:?}") == *name)
+    });
+    let (stored, missed, next) = (
+        Mutex::new(stored),
+        Mutex::new(Vec::new()),
+        AtomicUsize::new(0),
+    );
     let work = || {
         while let Some(mistake) = mistakes.get(next.fetch_add(1, Ordering::Relaxed)) {
             let name = format!("{mistake:?}");
             let known = stored.lock().get(&name).copied();
-            let violated = |seed| Some((seed, Run::of(seed).with(*mistake).execute().violation?.rule));
+            let violated =
+                |seed| Some((seed, Run::of(seed).with(*mistake).execute().violation?.rule));
             let others = (1..=searched).inspect(|seed| {
                 if seed % 25 == 1 {
                     println!("{name}: searching from seed {seed}");
@@ -48,7 +62,11 @@ fn every_seeded_bug_is_detected() {
             // Each new seed is written immediately, so that an interrupted search keeps it.
             let mut stored = stored.lock();
             if stored.insert(name, seed) != Some(seed) {
-                fs::write(SEEDS_FILE, serde_json::to_string_pretty(&*stored).unwrap() + "\n").unwrap();
+                fs::write(
+                    SEEDS_FILE,
+                    serde_json::to_string_pretty(&*stored).unwrap() + "\n",
+                )
+                .unwrap();
             }
         }
     };

@@ -25,7 +25,10 @@ const STALL_ALLOWANCE: Duration = Duration::from_secs(4);
 #[track_caller]
 pub fn skip(why: &str) {
     let line = format!("{}: {why}\n", thread::current().name().unwrap_or("a test"));
-    assert!(env::var_os("CI").is_none(), "CI is set, so no test may be skipped: {line}");
+    assert!(
+        env::var_os("CI").is_none(),
+        "CI is set, so no test may be skipped: {line}"
+    );
     // The test harness would hide the output of `eprintln`.
     write!(io::stderr(), "skipped {line}").ok();
     if let Some(path) = env::var_os("TWINSITE_SKIPPED") {
@@ -39,9 +42,13 @@ pub fn skip(why: &str) {
 #[track_caller]
 pub fn require(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file());
+    let found = env::split_paths(&path)
+        .map(|folder| folder.join(program))
+        .find(|file| file.is_file());
     if found.is_none() {
-        skip(&format!("`{program}` is missing; `cargo xtask test` fetches it"));
+        skip(&format!(
+            "`{program}` is missing; `cargo xtask test` fetches it"
+        ));
     }
     found
 }
@@ -49,9 +56,12 @@ pub fn require(program: &str) -> Option<PathBuf> {
 /// Returns the place of a Debian package's file, unpacked or installed, or [skips](skip) the test if it is missing.
 #[track_caller]
 pub fn require_file(path: &str) -> Option<PathBuf> {
-    let unpacked =
-        env::var_os("TWINSITE_TOOLS").map(|root| PathBuf::from(root).join(path.trim_start_matches('/')));
-    let found = unpacked.into_iter().chain([path.into()]).find(|file| file.is_file());
+    let unpacked = env::var_os("TWINSITE_TOOLS")
+        .map(|root| PathBuf::from(root).join(path.trim_start_matches('/')));
+    let found = unpacked
+        .into_iter()
+        .chain([path.into()])
+        .find(|file| file.is_file());
     if found.is_none() {
         skip(&format!("{path} is missing; `cargo xtask test` fetches it"));
     }
@@ -65,12 +75,20 @@ pub fn is_strict() -> bool {
 
 /// Returns an upper limit for a measured duration: `strict` if [`is_strict`], or else one that a loaded machine keeps.
 pub fn time_limit(strict: Duration) -> Duration {
-    if is_strict() { strict } else { strict * 3 + LOAD_ALLOWANCE }
+    if is_strict() {
+        strict
+    } else {
+        strict * 3 + LOAD_ALLOWANCE
+    }
 }
 
 /// Like [`time_limit`], for a pause in a connection that must keep running. A connection that hangs fails it on any machine.
 pub fn pause_limit(strict: Duration) -> Duration {
-    if is_strict() { strict } else { strict + STALL_ALLOWANCE }
+    if is_strict() {
+        strict
+    } else {
+        strict + STALL_ALLOWANCE
+    }
 }
 
 #[cfg(test)]
@@ -90,7 +108,10 @@ mod tests {
         let skipped = child.output().unwrap();
         let printed = String::from_utf8_lossy(&skipped.stderr);
         assert!(skipped.status.success(), "{skipped:?}");
-        assert!(printed.starts_with(&format!("skipped {name}: `no-such-program` is missing")), "{printed}");
+        assert!(
+            printed.starts_with(&format!("skipped {name}: `no-such-program` is missing")),
+            "{printed}"
+        );
         assert!(!child.env("CI", "true").output().unwrap().status.success());
     }
 }

@@ -15,7 +15,12 @@ pub fn passed_in_own_process() -> bool {
         return false;
     }
     let mut test = Command::new(env::current_exe().unwrap());
-    test.args(["--include-ignored", "--exact", thread::current().name().unwrap()]).env(IS_ALONE, "1");
+    test.args([
+        "--include-ignored",
+        "--exact",
+        thread::current().name().unwrap(),
+    ])
+    .env(IS_ALONE, "1");
     let output = test.stderr(Stdio::inherit()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(printed.contains("ok. 1 passed"), "{printed}");

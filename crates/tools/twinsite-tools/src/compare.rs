@@ -34,7 +34,8 @@ pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Ex
             forbidden: false,
             no_candidate: false,
         };
-        let file = write_client_file(cluster.directory(), cluster.layout(), None).map_err(refused)?;
+        let file =
+            write_client_file(cluster.directory(), cluster.layout(), None).map_err(refused)?;
         Ok(Box::new(DrillApi::local(
             twinsite_cli::client_file::client(&file).map_err(refused)?,
             &cluster.layout().spec(),
@@ -45,8 +46,16 @@ pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Ex
         comparison = comparison::compare(&lab, &options, &connect, &mut on_progress) => comparison,
         () = interrupted() => return Ok(Exit::Refused),
     };
-    output::line(&comparison.to_json().map_err(|error| CliError::Output(error.into()))?)?;
-    Ok(if comparison.is_complete() { Exit::Done } else { Exit::Refused })
+    output::line(
+        &comparison
+            .to_json()
+            .map_err(|error| CliError::Output(error.into()))?,
+    )?;
+    Ok(if comparison.is_complete() {
+        Exit::Done
+    } else {
+        Exit::Refused
+    })
 }
 
 /// Returns the named items in their usual order, or all items if none is named.
@@ -57,8 +66,14 @@ fn chosen<T: Copy>(
     wanted: &[String],
 ) -> Result<Vec<T>, CliError> {
     let known: Vec<_> = all.iter().map(|one| name(*one)).collect();
-    if let Some(unknown) = wanted.iter().find(|wanted| !known.contains(&wanted.as_str())) {
-        return Err(CliError::Usage(format!("{option} {unknown}: choose one of {}", known.join(", "))));
+    if let Some(unknown) = wanted
+        .iter()
+        .find(|wanted| !known.contains(&wanted.as_str()))
+    {
+        return Err(CliError::Usage(format!(
+            "{option} {unknown}: choose one of {}",
+            known.join(", ")
+        )));
     }
     let is_wanted = |one: &T| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name(*one));
     Ok(all.iter().copied().filter(is_wanted).collect())
@@ -75,7 +90,10 @@ mod tests {
             chosen("--cause", &Cause::ALL, Cause::as_str, &wanted)
         };
         assert_eq!(chosen(&[]).unwrap(), Cause::ALL);
-        assert_eq!(chosen(&["planned", "host-cut"]).unwrap(), [Cause::HostCut, Cause::Planned]);
+        assert_eq!(
+            chosen(&["planned", "host-cut"]).unwrap(),
+            [Cause::HostCut, Cause::Planned]
+        );
         let refused = chosen(&["flood"]).unwrap_err().to_string();
         assert!(
             refused.contains("--cause flood: choose one of host-cut, killed, frozen, planned"),

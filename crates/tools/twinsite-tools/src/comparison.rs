@@ -122,7 +122,8 @@ pub struct ComparisonOptions {
 }
 
 /// Creates an API client for a cluster.
-pub type ApiClientFactory<'a> = dyn Fn(&Cluster) -> Result<Box<dyn ClusterApi>, ClusterApiError> + Sync + 'a;
+pub type ApiClientFactory<'a> =
+    dyn Fn(&Cluster) -> Result<Box<dyn ClusterApi>, ClusterApiError> + Sync + 'a;
 
 /// Why a measurement failed.
 #[derive(Debug, thiserror::Error)]
@@ -157,18 +158,32 @@ pub enum CompareError {
 
 fn names(nodes: &[NodeName]) -> String {
     let names: Vec<_> = nodes.iter().map(NodeName::as_str).collect();
-    if names.is_empty() { "none".to_owned() } else { names.join(" and ") }
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        names.join(" and ")
+    }
 }
 
 /// One host at each site.
 fn shape() -> ClusterShape {
-    ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() }
+    ClusterShape {
+        nodes_per_site: 1,
+        instances_per_site: 1,
+        ..ClusterShape::default()
+    }
 }
 
 /// Returns the lab layout that all systems use, with the given timing profile.
 pub fn layout(profile: Profile) -> Layout {
     // In a lab addresses do not depend on the block.
-    Layout::on(NetworkMode::Lab, 0, profile, &shape(), StoreChoice::Embedded)
+    Layout::on(
+        NetworkMode::Lab,
+        0,
+        profile,
+        &shape(),
+        StoreChoice::Embedded,
+    )
 }
 
 /// Runs all trials. The lab must match [`layout`], and this process must be in the clients' namespace. A
@@ -186,8 +201,16 @@ pub async fn compare(
     for round in 1..=options.runs {
         for system in &systems {
             let now = format!("round {round}/{}: {}", options.runs, system.as_str());
-            if let Err(error) =
-                run_system(lab, *system, options, connect, &now, on_progress, &mut trials).await
+            if let Err(error) = run_system(
+                lab,
+                *system,
+                options,
+                connect,
+                &now,
+                on_progress,
+                &mut trials,
+            )
+            .await
             {
                 let why = format!("{now}: {error}");
                 on_progress(&why);
@@ -214,7 +237,8 @@ async fn run_system(
     on_progress(&format!("{now}: starting"));
     // The previous system was killed without cleanup, so remove its leftovers.
     lab.clear_hosts(layout(Profile::Wan).floating.ip())?;
-    let mut system_under_test = system_under_test::start(lab, system, &options.launcher, connect).await?;
+    let mut system_under_test =
+        system_under_test::start(lab, system, &options.launcher, connect).await?;
     let mut outcome = Ok(());
     for cause in &options.causes {
         on_progress(&format!("{now}: {}", cause.as_str()));

@@ -24,8 +24,16 @@ pub fn run(arguments: &SimArguments) -> Result<Exit, CliError> {
 }
 
 fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
-    let only = arguments.only.as_ref().map(|only| only.iter().copied().collect());
-    let mut run = Run { seed, only, timeline: arguments.trace, mistake: None };
+    let only = arguments
+        .only
+        .as_ref()
+        .map(|only| only.iter().copied().collect());
+    let mut run = Run {
+        seed,
+        only,
+        timeline: arguments.trace,
+        mistake: None,
+    };
     if arguments.shrink {
         let shorten = move |on_progress: &dyn Fn()| {
             shrink(&run, |left| {
@@ -52,15 +60,25 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
     let broken = report.violation.as_ref().map(ToString::to_string);
     if arguments.json {
         let hash = format!("{:016x}", report.hash);
-        output::json(&json!({ "seed": seed, "trace": hash, "events": report.events, "violation": broken }))?;
+        output::json(
+            &json!({ "seed": seed, "trace": hash, "events": report.events, "violation": broken }),
+        )?;
     } else {
-        output::line(&format!("seed {seed}: {} events, trace {:016x}", report.events, report.hash))?;
-        let verdict = broken
-            .as_ref()
-            .map_or_else(|| "no rule is broken".to_owned(), |broken| format!("VIOLATION of {broken}"));
+        output::line(&format!(
+            "seed {seed}: {} events, trace {:016x}",
+            report.events, report.hash
+        ))?;
+        let verdict = broken.as_ref().map_or_else(
+            || "no rule is broken".to_owned(),
+            |broken| format!("VIOLATION of {broken}"),
+        );
         output::line(&format!("seed {seed}: {verdict}"))?;
     }
-    Ok(if broken.is_none() { Exit::Done } else { Exit::Refused })
+    Ok(if broken.is_none() {
+        Exit::Done
+    } else {
+        Exit::Refused
+    })
 }
 
 /// Does the work for one seed on another thread. Fails if that neither ends nor calls its argument within the timeout.
@@ -87,8 +105,18 @@ fn unfinished(seed: u64, arguments: &SimArguments) -> String {
 }
 
 fn command(run: &Run) -> String {
-    let only = run.only.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let only = if run.only.is_some() { format!(" --only {only}") } else { String::new() };
+    let only = run
+        .only
+        .iter()
+        .flatten()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(",");
+    let only = if run.only.is_some() {
+        format!(" --only {only}")
+    } else {
+        String::new()
+    };
     format!("twinsite sim --seed {}{only} --trace", run.seed)
 }
 
@@ -117,17 +145,28 @@ fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
     };
     let found = sweep.run(|seed| Run::of(seed).execute(), on_result);
     if arguments.json {
-        output::json(&as_json(&found, arguments.first, began.elapsed().as_secs_f64()))?;
+        output::json(&as_json(
+            &found,
+            arguments.first,
+            began.elapsed().as_secs_f64(),
+        ))?;
     } else {
         print(&found, arguments, began.elapsed().as_secs_f64())?;
     }
-    let has_passed = found.violations.is_empty() && found.unfinished.is_empty() && found.missing().is_empty();
-    Ok(if has_passed { Exit::Done } else { Exit::Refused })
+    let has_passed =
+        found.violations.is_empty() && found.unfinished.is_empty() && found.missing().is_empty();
+    Ok(if has_passed {
+        Exit::Done
+    } else {
+        Exit::Refused
+    })
 }
 
 /// Released keys of `counts`, each with the present name of its counter. The JSON has both.
-const FORMER_COUNTS: [(&str, &str); 1] =
-    [("hosts that strangers did not reach", "hosts that clients did not reach")];
+const FORMER_COUNTS: [(&str, &str); 1] = [(
+    "hosts that strangers did not reach",
+    "hosts that clients did not reach",
+)];
 
 fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
     let violations: Vec<_> = found
@@ -136,7 +175,11 @@ fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
         .map(|(seed, violation)| json!({ "seed": seed, "violation": violation.to_string() }))
         .collect();
     let mut counts = found.counts.clone();
-    counts.extend(FORMER_COUNTS.iter().filter_map(|(former, now)| Some((*former, *found.counts.get(now)?))));
+    counts.extend(
+        FORMER_COUNTS
+            .iter()
+            .filter_map(|(former, now)| Some((*former, *found.counts.get(now)?))),
+    );
     json!({
         "seeds": found.seeds,
         "first": first,
@@ -150,14 +193,19 @@ fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
 }
 
 fn print(found: &SweepReport, arguments: &SimArguments, seconds: f64) -> Result<(), CliError> {
-    output::line(&format!("{} seeds in {seconds:.1} s, all traces {:016x}", found.seeds, found.hash))?;
+    output::line(&format!(
+        "{} seeds in {seconds:.1} s, all traces {:016x}",
+        found.seeds, found.hash
+    ))?;
     for (what, count) in &found.counts {
         output::line(&format!("{count:>12} {what}"))?;
     }
     for (seed, violation) in &found.violations {
         output::line(&format!("seed {seed}: VIOLATION of {violation}"))?;
         output::line(&format!("  repeat it with: {}", command(&Run::of(*seed))))?;
-        output::line(&format!("  shorten it with: twinsite sim --seed {seed} --shrink"))?;
+        output::line(&format!(
+            "  shorten it with: twinsite sim --seed {seed} --shrink"
+        ))?;
     }
     for what in found.missing() {
         output::line(&format!("NEVER came up in {} seeds: {what}", found.seeds))?;
@@ -167,7 +215,10 @@ fn print(found: &SweepReport, arguments: &SimArguments, seconds: f64) -> Result<
     }
     if let Some(further) = found.seeds.checked_sub(1) {
         let (first, broken) = (arguments.first, found.violations.len());
-        output::line(&format!("ran seeds {first} to {}; {broken} broke a rule", first + further))?;
+        output::line(&format!(
+            "ran seeds {first} to {}; {broken} broke a rule",
+            first + further
+        ))?;
     }
     Ok(())
 }

@@ -29,14 +29,19 @@ pub struct SweepReport {
 impl SweepReport {
     /// Returns the events that should have occurred in this many seeds but did not.
     pub fn missing(&self) -> Vec<&'static str> {
-        let never =
-            self.counts.iter().filter(|(_, count)| **count == 0 && self.seeds >= SEEDS_FOR_EVERYTHING);
+        let never = self
+            .counts
+            .iter()
+            .filter(|(_, count)| **count == 0 && self.seeds >= SEEDS_FOR_EVERYTHING);
         never.map(|(what, _)| *what).collect()
     }
 
     fn add(&mut self, seed: u64, report: SeedReport) {
-        self.hash = self.hash.wrapping_add((report.hash ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        self.violations.extend(report.violation.map(|violation| (seed, violation)));
+        self.hash = self
+            .hash
+            .wrapping_add((report.hash ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        self.violations
+            .extend(report.violation.map(|violation| (seed, violation)));
         for (what, count) in report.counts {
             *self.counts.entry(what).or_default() += count;
         }
@@ -75,7 +80,9 @@ impl Sweep {
                 running.insert(seed, Instant::now());
                 found.seeds += 1;
             }
-            let Some((&oldest, started)) = running.first_key_value() else { break };
+            let Some((&oldest, started)) = running.first_key_value() else {
+                break;
+            };
             match reports.recv_timeout(self.seed_timeout.saturating_sub(started.elapsed())) {
                 Ok((seed, report)) => {
                     running.remove(&seed);
@@ -104,26 +111,48 @@ mod tests {
         if seed == 3 {
             thread::sleep(Duration::MAX);
         }
-        let violation =
-            (seed == 2).then(|| Violation { rule: Rule::OneAnswer, at_seconds: 1.0, detail: String::new() });
-        SeedReport { violation, hash: 0, timeline: Vec::new(), events: 0, counts: BTreeMap::new() }
+        let violation = (seed == 2).then(|| Violation {
+            rule: Rule::OneAnswer,
+            at_seconds: 1.0,
+            detail: String::new(),
+        });
+        SeedReport {
+            violation,
+            hash: 0,
+            timeline: Vec::new(),
+            events: 0,
+            counts: BTreeMap::new(),
+        }
     }
 
     #[test]
     fn an_endless_seed_is_named_after_the_earlier_results() {
-        let sweep =
-            Sweep { seeds: 1..9, threads: 1, budget: Duration::MAX, seed_timeout: Duration::from_secs(2) };
+        let sweep = Sweep {
+            seeds: 1..9,
+            threads: 1,
+            budget: Duration::MAX,
+            seed_timeout: Duration::from_secs(2),
+        };
         let mut results = Vec::new();
-        let found =
-            sweep.run(execute, |seed, report| results.push((seed, report.map(|it| it.violation.is_some()))));
+        let found = sweep.run(execute, |seed, report| {
+            results.push((seed, report.map(|it| it.violation.is_some())))
+        });
         assert_eq!(results, [(1, Some(false)), (2, Some(true)), (3, None)]);
-        assert_eq!((found.seeds, found.violations.len(), found.unfinished), (3, 1, vec![3]));
+        assert_eq!(
+            (found.seeds, found.violations.len(), found.unfinished),
+            (3, 1, vec![3])
+        );
     }
 
     #[test]
     fn the_budget_ends_a_sweep_without_a_gap() {
         let budget = Duration::from_millis(50);
-        let sweep = Sweep { seeds: 10..u64::MAX, threads: 3, budget, seed_timeout: Duration::from_mins(1) };
+        let sweep = Sweep {
+            seeds: 10..u64::MAX,
+            threads: 3,
+            budget,
+            seed_timeout: Duration::from_mins(1),
+        };
         let mut seeds = Vec::new();
         let found = sweep.run(execute, |seed, _| seeds.push(seed));
         seeds.sort_unstable();

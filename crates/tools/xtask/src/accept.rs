@@ -78,13 +78,23 @@ impl Item {
 }
 
 pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
-    let wanted = if arguments.parts.is_empty() { Part::value_variants() } else { &arguments.parts };
+    let wanted = if arguments.parts.is_empty() {
+        Part::value_variants()
+    } else {
+        &arguments.parts
+    };
     // The drills use these programs.
     ensure_all(&[("redis-server", "redis-server"), ("nft", "nftables")]);
-    let (counts, suffix) = if arguments.long { (Counts::Long, "-long") } else { (Counts::Short, "") };
+    let (counts, suffix) = if arguments.long {
+        (Counts::Long, "-long")
+    } else {
+        (Counts::Short, "")
+    };
     let revision = revision();
     let given = arguments.program.as_deref().map(absolute).transpose()?;
-    let drill_program = given.clone().unwrap_or_else(|| target().join("debug/twinsite"));
+    let drill_program = given
+        .clone()
+        .unwrap_or_else(|| target().join("debug/twinsite"));
     let mut planned = Vec::new();
     for part in wanted {
         let (mut jobs, part) = (part.jobs(counts, &drill_program)?, part.name() + suffix);
@@ -96,10 +106,18 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         let all = jobs.len();
         jobs.retain(|job| !report.items.contains_key(&job.item));
         let expected = jobs.iter().map(|job| job.expected).sum();
-        anstream::println!("{part}: {} of {all} items are left, {}", jobs.len(), about(expected));
+        anstream::println!(
+            "{part}: {} of {all} items are left, {}",
+            jobs.len(),
+            about(expected)
+        );
         planned.push((part, report, jobs));
     }
-    let expected = planned.iter().flat_map(|(_, _, jobs)| jobs).map(|job| job.expected).sum();
+    let expected = planned
+        .iter()
+        .flat_map(|(_, _, jobs)| jobs)
+        .map(|job| job.expected)
+        .sum();
     anstream::println!("expected duration after the build: {}", about(expected));
     run(&mut build())?;
     for job in planned.iter().flat_map(|(_, _, jobs)| jobs) {
@@ -110,7 +128,12 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     }
     let jobs = planned.iter_mut().flat_map(|(_, _, jobs)| jobs);
     for job in jobs.filter(|job| job.item == NEEDS_OPTIMISED_PROGRAM) {
-        job.command.env("TWINSITE_PROGRAM", given.clone().map_or_else(crate::package::build_program, Ok)?);
+        job.command.env(
+            "TWINSITE_PROGRAM",
+            given
+                .clone()
+                .map_or_else(crate::package::build_program, Ok)?,
+        );
     }
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
@@ -118,17 +141,33 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     for (part, report, jobs) in planned {
         failed += run_part(&part, &revision, report, jobs)?;
     }
-    if failed == 0 { Ok(()) } else { Err(TaskError::Failed(format!("{failed} items failed"))) }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(TaskError::Failed(format!("{failed} items failed")))
+    }
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, TaskError> {
-    fs::canonicalize(path).map_err(|source| TaskError::File { path: path.to_owned(), source })
+    fs::canonicalize(path).map_err(|source| TaskError::File {
+        path: path.to_owned(),
+        source,
+    })
 }
 
-fn run_part(part: &str, revision: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {
+fn run_part(
+    part: &str,
+    revision: &str,
+    mut report: Report,
+    jobs: Vec<Job>,
+) -> Result<usize, TaskError> {
     for mut job in jobs {
         let (command, limit) = (describe(&job.command), time_limit(job.expected));
-        anstream::println!("{part}: {}: {command} ({}) ...", job.item, about(job.expected));
+        anstream::println!(
+            "{part}: {}: {command} ({}) ...",
+            job.item,
+            about(job.expected)
+        );
         let began = Instant::now();
         take_skipped();
         let times = target().join("measured.jsonl");
@@ -138,18 +177,23 @@ fn run_part(part: &str, revision: &str, mut report: Report, jobs: Vec<Job>) -> R
         let (ended, measured) = if job.kind == JobKind::Drill {
             match run_drill(&mut job.command, limit, &mut disturbed) {
                 Ok((status, printed)) => (
-                    status
-                        .success()
-                        .then_some(())
-                        .ok_or(TaskError::Ended { program: command.clone(), status }),
+                    status.success().then_some(()).ok_or(TaskError::Ended {
+                        program: command.clone(),
+                        status,
+                    }),
                     serde_json::from_slice(&printed).ok().map(numbers),
                 ),
                 Err(error) => (Err(error), None),
             }
         } else {
-            (run_within(&mut job.command, limit).map(drop), measured_by_tests(&times))
+            (
+                run_within(&mut job.command, limit).map(drop),
+                measured_by_tests(&times),
+            )
         };
-        let passed = ended.inspect_err(|error| anstream::println!("{part}: {}: {error}", job.item)).is_ok();
+        let passed = ended
+            .inspect_err(|error| anstream::println!("{part}: {}: {error}", job.item))
+            .is_ok();
         let seconds = began.elapsed().as_secs_f64();
         let word = if passed { "passed" } else { "FAILED" };
         anstream::println!("{part}: {}: {word} in {seconds:.1} s", job.item);
@@ -158,13 +202,27 @@ fn run_part(part: &str, revision: &str, mut report: Report, jobs: Vec<Job>) -> R
             anstream::println!("{part}: {}: skipped {line}", job.item);
         }
         let revision = revision.to_owned();
-        report
-            .items
-            .insert(job.item, Item { revision, passed, seconds, command, left_out, disturbed, measured });
+        report.items.insert(
+            job.item,
+            Item {
+                revision,
+                passed,
+                seconds,
+                command,
+                left_out,
+                disturbed,
+                measured,
+            },
+        );
         report.save(part)?;
     }
     let passed = report.items.values().filter(|item| item.is_done()).count();
-    results::record(part, passed, report.items.len(), report.items.values().map(|item| item.seconds).sum())?;
+    results::record(
+        part,
+        passed,
+        report.items.len(),
+        report.items.values().map(|item| item.seconds).sum(),
+    )?;
     Ok(report.items.values().filter(|item| !item.passed).count())
 }
 
@@ -183,7 +241,10 @@ fn run_drill(
     capture(command, limit)
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde requires a reference"
+)]
 fn is_zero(number: &u32) -> bool {
     *number == 0
 }
@@ -191,14 +252,20 @@ fn is_zero(number: &u32) -> bool {
 /// Reads the measurements that tests wrote to a file, one line of JSON each.
 fn measured_by_tests(file: &Path) -> Option<serde_json::Value> {
     let text = fs::read_to_string(file).ok()?;
-    let lines = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    let lines = text
+        .lines()
+        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     Some(lines.collect())
 }
 
 /// Trims a drill's report. Keeps its numbers, and keeps the timelines only if it failed.
 fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
     if measured["verdict"] == "pass" {
-        for run in measured["runs"].as_array_mut().into_iter().flatten().filter_map(|run| run.as_object_mut())
+        for run in measured["runs"]
+            .as_array_mut()
+            .into_iter()
+            .flatten()
+            .filter_map(|run| run.as_object_mut())
         {
             run.remove("timeline");
             run.remove("spans");
@@ -214,13 +281,21 @@ impl Report {
 
     /// The report of the last run, or a new one.
     fn open(part: &str) -> Self {
-        let earlier = fs::read(Self::path(part)).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        Self { machine: machine(), ..earlier.unwrap_or_default() }
+        let earlier = fs::read(Self::path(part))
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        Self {
+            machine: machine(),
+            ..earlier.unwrap_or_default()
+        }
     }
 
     fn save(&self, part: &str) -> Result<(), TaskError> {
         let path = Self::path(part);
-        let failed = |source| TaskError::File { path: path.clone(), source };
+        let failed = |source| TaskError::File {
+            path: path.clone(),
+            source,
+        };
         let json = serde_json::to_vec_pretty(self).map_err(|error| failed(error.into()))?;
         fs::create_dir_all(reports()).map_err(failed)?;
         fs::write(&path, json).map_err(failed)
@@ -231,18 +306,43 @@ impl Report {
 /// document or report therefore does not invalidate a run.
 pub fn revision() -> String {
     let tree = |folder: &str| {
-        output(Command::new("git").args(["rev-parse", &format!("HEAD:{folder}")]).current_dir(root()))
+        output(
+            Command::new("git")
+                .args(["rev-parse", &format!("HEAD:{folder}")])
+                .current_dir(root()),
+        )
     };
-    let trees: Option<Vec<_>> = ["crates", "proto", "scenarios"].into_iter().map(tree).collect();
+    let trees: Option<Vec<_>> = ["crates", "proto", "scenarios"]
+        .into_iter()
+        .map(tree)
+        .collect();
     let clean = output(
         Command::new("git")
-            .args(["status", "--porcelain", "--", "crates", "proto", "scenarios"])
+            .args([
+                "status",
+                "--porcelain",
+                "--",
+                "crates",
+                "proto",
+                "scenarios",
+            ])
             .current_dir(root()),
     );
-    let changed = if clean.is_some_and(|text| text.is_empty()) { "" } else { "+changed" };
+    let changed = if clean.is_some_and(|text| text.is_empty()) {
+        ""
+    } else {
+        "+changed"
+    };
     trees.map_or_else(
         || "unknown".to_owned(),
-        |trees| trees.iter().map(|tree| &tree[..12.min(tree.len())]).collect::<Vec<_>>().join("-") + changed,
+        |trees| {
+            trees
+                .iter()
+                .map(|tree| &tree[..12.min(tree.len())])
+                .collect::<Vec<_>>()
+                .join("-")
+                + changed
+        },
     )
 }
 
@@ -262,9 +362,14 @@ mod tests {
         for (code, runs) in [(0, 1), (1, 1), (CODE_DISTURBED, 2)] {
             let log = tempfile::NamedTempFile::new().unwrap();
             let mut drill = Command::new("sh");
-            drill.args(["-c", &format!("echo >> \"$0\"; exit {code}")]).arg(log.path());
+            drill
+                .args(["-c", &format!("echo >> \"$0\"; exit {code}")])
+                .arg(log.path());
             let (status, _) = run_drill(&mut drill, Duration::from_mins(1), &mut 0).unwrap();
-            assert_eq!((status.code(), fs::read(log.path()).unwrap().len()), (Some(code), runs));
+            assert_eq!(
+                (status.code(), fs::read(log.path()).unwrap().len()),
+                (Some(code), runs)
+            );
         }
     }
 }

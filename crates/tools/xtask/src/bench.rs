@@ -7,7 +7,9 @@ use crate::error::{TaskError, describe};
 use crate::folders::target;
 use crate::prerequisites::lab;
 use crate::results::{publish_plots, publish_table, reports};
-use crate::run::{about, cargo, make_folder, output, run, run_within, settle_disk, time_limit, write};
+use crate::run::{
+    about, cargo, make_folder, output, run, run_within, settle_disk, time_limit, write,
+};
 use crate::tools::ensure;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
@@ -40,11 +42,20 @@ impl BuildProfile {
     /// Builds the program and its tools. Returns their folder.
     fn build(self) -> Result<PathBuf, TaskError> {
         if self == Self::Release {
-            anstream::eprintln!("building with `release`; a first build takes about 25 min on two cores");
-            run(&mut cargo(&["build", "--release", "--workspace", "--no-default-features"]))?;
+            anstream::eprintln!(
+                "building with `release`; a first build takes about 25 min on two cores"
+            );
+            run(&mut cargo(&[
+                "build",
+                "--release",
+                "--workspace",
+                "--no-default-features",
+            ]))?;
             return Ok(target().join("release"));
         }
-        anstream::eprintln!("building with `dist`; with its training, that takes about 40 min on two cores");
+        anstream::eprintln!(
+            "building with `dist`; with its training, that takes about 40 min on two cores"
+        );
         build_tool("twinsite-tools")?;
         build_tool("twinsite-bench")?;
         build_program(&[]).map(|_| target().join("dist"))
@@ -54,7 +65,10 @@ impl BuildProfile {
     fn command(self, name: &str, options: &[String]) -> Result<Command, TaskError> {
         let folder = self.build()?;
         let mut command = Command::new(folder.join("twinsite-bench"));
-        command.args([name, "--twinsite"]).arg(folder.join("twinsite")).args(options);
+        command
+            .args([name, "--twinsite"])
+            .arg(folder.join("twinsite"))
+            .args(options);
         Ok(command)
     }
 
@@ -176,13 +190,20 @@ pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
         Benchmark::Proxy { options } => proxy(profile, options),
         Benchmark::Rush { options } => rush(profile, options),
         Benchmark::Redis { options } => redis(profile, options),
-        Benchmark::Scale { options } => clusters(profile, "scale", "Clusters of growing size", options),
-        Benchmark::Soak { options } => {
-            clusters(profile, "soak", "Two hours with a fault each minute", options)
+        Benchmark::Scale { options } => {
+            clusters(profile, "scale", "Clusters of growing size", options)
         }
-        Benchmark::Loss { options } => {
-            run_benchmark(Command::new(profile.build()?.join("twinsite-bench")).arg("loss").args(options))
-        }
+        Benchmark::Soak { options } => clusters(
+            profile,
+            "soak",
+            "Two hours with a fault each minute",
+            options,
+        ),
+        Benchmark::Loss { options } => run_benchmark(
+            Command::new(profile.build()?.join("twinsite-bench"))
+                .arg("loss")
+                .args(options),
+        ),
         Benchmark::Year => {
             let mut command = Command::new(profile.build()?.join("twinsite-bench"));
             run_benchmark(command.args(["year", "--keep"]).arg(reports()))?;
@@ -193,20 +214,35 @@ pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
 
 /// Runs `twinsite-bench` with a deadline that follows from its own estimate for these options.
 fn run_benchmark(command: &mut Command) -> Result<(), TaskError> {
-    let estimate = output(Command::new(command.get_program()).arg("--estimate").args(command.get_args()));
+    let estimate = output(
+        Command::new(command.get_program())
+            .arg("--estimate")
+            .args(command.get_args()),
+    );
     // Without an estimate the options are wrong, and the run prints the reason.
-    let seconds = estimate.and_then(|seconds| seconds.parse().ok()).unwrap_or_default();
+    let seconds = estimate
+        .and_then(|seconds| seconds.parse().ok())
+        .unwrap_or_default();
     run_within(command, time_limit(Duration::from_secs(seconds))).map(drop)
 }
 
 /// Runs a benchmark that starts real clusters. Only a run without options goes into the manual.
-fn clusters(profile: BuildProfile, name: &str, title: &str, options: &[String]) -> Result<(), TaskError> {
+fn clusters(
+    profile: BuildProfile,
+    name: &str,
+    title: &str,
+    options: &[String],
+) -> Result<(), TaskError> {
     require(name, &[("redis-server", "redis-server")], options)?;
     if options.is_empty() {
         lab().map_err(|why| TaskError::Failed(format!("bench {name}: {why}")))?;
     }
     run_benchmark(profile.command(name, options)?.arg("--keep").arg(reports()))?;
-    if options.is_empty() { profile.publish(|| publish_plots(name, title, &machine())) } else { Ok(()) }
+    if options.is_empty() {
+        profile.publish(|| publish_plots(name, title, &machine()))
+    } else {
+        Ok(())
+    }
 }
 
 fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
@@ -220,10 +256,19 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     require("proxy", &packages, options)?;
     let mut command = profile.command("proxy", options)?;
     // A partial run is only printed, not saved.
-    if options.iter().any(|option| ["--case", "--proxy"].iter().any(|part| option.starts_with(part))) {
+    if options.iter().any(|option| {
+        ["--case", "--proxy"]
+            .iter()
+            .any(|part| option.starts_with(part))
+    }) {
         return run_benchmark(&mut command);
     }
-    run_benchmark(command.arg("--keep").arg(reports()).args(["--machine", &machine()]))?;
+    run_benchmark(
+        command
+            .arg("--keep")
+            .arg(reports())
+            .args(["--machine", &machine()]),
+    )?;
     profile.publish(|| publish_table("proxy", "The proxy beside nginx, HAProxy and Caddy"))
 }
 
@@ -232,22 +277,42 @@ fn rush(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     let same = |name| (name, name);
     require(
         "rush",
-        &[same("haproxy"), same("keepalived"), same("redis-server"), ("nft", "nftables")],
+        &[
+            same("haproxy"),
+            same("keepalived"),
+            same("redis-server"),
+            ("nft", "nftables"),
+        ],
         options,
     )?;
     run_benchmark(
-        profile.command("rush", options)?.arg("--keep").arg(reports()).args(["--machine", &machine()]),
+        profile
+            .command("rush", options)?
+            .arg("--keep")
+            .arg(reports())
+            .args(["--machine", &machine()]),
     )?;
     profile.publish(|| publish_table("rush", "The rush after a failover"))
 }
 
 /// Fetches the Debian package of each program, unless an option names another build.
-fn require(benchmark: &str, packages: &[(&str, &str)], options: &[String]) -> Result<(), TaskError> {
-    let is_given = |program| options.iter().any(|option| option.starts_with(&format!("--{program}")));
-    match packages.iter().find(|(program, package)| !is_given(program) && !ensure(program, package)) {
-        Some((program, _)) => {
-            Err(TaskError::Failed(format!("bench {benchmark} needs {program}, which is missing")))
-        }
+fn require(
+    benchmark: &str,
+    packages: &[(&str, &str)],
+    options: &[String],
+) -> Result<(), TaskError> {
+    let is_given = |program| {
+        options
+            .iter()
+            .any(|option| option.starts_with(&format!("--{program}")))
+    };
+    match packages
+        .iter()
+        .find(|(program, package)| !is_given(program) && !ensure(program, package))
+    {
+        Some((program, _)) => Err(TaskError::Failed(format!(
+            "bench {benchmark} needs {program}, which is missing"
+        ))),
         None => Ok(()),
     }
 }
@@ -255,32 +320,56 @@ fn require(benchmark: &str, packages: &[(&str, &str)], options: &[String]) -> Re
 fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     require(
         "redis",
-        &[("redis-server", "redis-server"), ("redis-benchmark", "redis-tools"), ("haproxy", "haproxy")],
+        &[
+            ("redis-server", "redis-server"),
+            ("redis-benchmark", "redis-tools"),
+            ("haproxy", "haproxy"),
+        ],
         options,
     )?;
     let mut command = profile.command("redis", options)?;
-    command.arg("--keep").arg(reports()).args(["--machine", &machine()]);
+    command
+        .arg("--keep")
+        .arg(reports())
+        .args(["--machine", &machine()]);
     run_benchmark(&mut command)?;
     profile.publish(|| publish_table("redis", "Redis through the endpoint"))
 }
 
 fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError> {
     lab().map_err(|why| TaskError::Failed(format!("bench failover: {why}")))?;
-    require("failover", &[("keepalived", "keepalived"), ("nft", "nftables")], &[])?;
+    require(
+        "failover",
+        &[("keepalived", "keepalived"), ("nft", "nftables")],
+        &[],
+    )?;
     // There are five systems and four causes.
-    let count = |names: &[String], all| if names.is_empty() { all } else { names.len() as u32 };
-    let expected = TRIAL_TIME * arguments.runs * count(&arguments.system, 5) * count(&arguments.cause, 4);
+    let count = |names: &[String], all| {
+        if names.is_empty() {
+            all
+        } else {
+            names.len() as u32
+        }
+    };
+    let expected =
+        TRIAL_TIME * arguments.runs * count(&arguments.system, 5) * count(&arguments.cause, 4);
     anstream::eprintln!("expected duration after the build: {}", about(expected));
     let twinsite = profile.build()?.join("twinsite");
     settle_disk()?;
     let mut command = Command::new(twinsite);
     command.args(["compare-failover", "--runs", &arguments.runs.to_string()]);
-    for (option, names) in [("--system", &arguments.system), ("--cause", &arguments.cause)] {
+    for (option, names) in [
+        ("--system", &arguments.system),
+        ("--cause", &arguments.cause),
+    ] {
         command.args(names.iter().flat_map(|name| [option, name]));
     }
     let program = describe(&command);
     let (status, printed) = capture(&mut command, time_limit(expected))?;
-    let unreadable = || TaskError::Ended { program: program.clone(), status };
+    let unreadable = || TaskError::Ended {
+        program: program.clone(),
+        status,
+    };
     let measured: serde_json::Value = serde_json::from_slice(&printed).map_err(|_| unreadable())?;
     let comparison = Comparison::deserialize(&measured).map_err(|_| unreadable())?;
 
@@ -305,13 +394,20 @@ fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError
         return Ok(());
     }
     let why = comparison.failed.join("; ");
-    Err(TaskError::Failed(format!("bench failover: some measurements failed: {why}")))
+    Err(TaskError::Failed(format!(
+        "bench failover: some measurements failed: {why}"
+    )))
 }
 
 fn keepalived_version() -> String {
     // keepalived prints its version on stderr.
-    let banner = output(Command::new("sh").args(["-c", "keepalived --version 2>&1"])).unwrap_or_default();
-    banner.split_whitespace().nth(1).unwrap_or("of unknown version").to_owned()
+    let banner =
+        output(Command::new("sh").args(["-c", "keepalived --version 2>&1"])).unwrap_or_default();
+    banner
+        .split_whitespace()
+        .nth(1)
+        .unwrap_or("of unknown version")
+        .to_owned()
 }
 
 /// A table that reads well in a terminal and in a document.
@@ -328,7 +424,9 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
         "failed requests",
     ];
     let mut rows = vec![header.map(str::to_owned)];
-    rows.push(std::array::from_fn(|column| if column < 2 { "---" } else { "---:" }.to_owned()));
+    rows.push(std::array::from_fn(|column| {
+        if column < 2 { "---" } else { "---:" }.to_owned()
+    }));
     let mut cells: Vec<_> = comparison.cells.iter().collect();
     cells.sort_by_key(|cell| place(&cell.cause));
     for cell in cells {
@@ -343,19 +441,31 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
             format!("{} ms", cell.two_hosts_ms.max),
             // Clients always fail in an unplanned outage. Only a planned move must have no failed requests.
             if cell.cause == "planned" {
-                format!("{} ({} attempts)", cell.failed_requests, cell.failed_attempts)
+                format!(
+                    "{} ({} attempts)",
+                    cell.failed_requests, cell.failed_attempts
+                )
             } else {
                 String::new()
             },
         ]);
     }
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or_default()
+    };
     let widths: [usize; 9] = std::array::from_fn(width);
     let mut text = String::new();
     for row in &rows {
         for (column, (cell, width)) in row.iter().zip(widths).enumerate() {
             let fill = " ".repeat(width.saturating_sub(cell.chars().count()));
-            let padded = if column < 2 { format!("{cell}{fill}") } else { format!("{fill}{cell}") };
+            let padded = if column < 2 {
+                format!("{cell}{fill}")
+            } else {
+                format!("{fill}{cell}")
+            };
             text += &format!("| {padded} ");
         }
         text += "|\n";
@@ -371,7 +481,10 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
 
 /// Returns a cause's position in the table.
 fn place(cause: &str) -> usize {
-    ["host-cut", "killed", "frozen", "planned"].iter().position(|known| *known == cause).unwrap_or(usize::MAX)
+    ["host-cut", "killed", "frozen", "planned"]
+        .iter()
+        .position(|known| *known == cause)
+        .unwrap_or(usize::MAX)
 }
 
 fn in_words(name: &str) -> &str {
@@ -395,7 +508,10 @@ mod tests {
 
     #[test]
     fn the_table_has_a_row_for_each_cell_and_equal_lines() {
-        let numbers = |median| Numbers { median, max: median + 2 };
+        let numbers = |median| Numbers {
+            median,
+            max: median + 2,
+        };
         let cell = |cause: &str, median| Cell {
             system: "twinsite-lan".to_owned(),
             cause: cause.to_owned(),
@@ -416,12 +532,16 @@ mod tests {
         let text = table(&comparison, "2 cores", "v2.2.7");
         let lines: Vec<_> = text.lines().collect();
         assert!(
-            lines[2].starts_with("| host cut off | twinsite, lan | ") && lines[2].contains(" 1236 ms "),
+            lines[2].starts_with("| host cut off | twinsite, lan | ")
+                && lines[2].contains(" 1236 ms "),
             "{text}"
         );
         assert!(lines[3].ends_with(" 3 (4 attempts) |"), "{text}");
         let lengths: Vec<_> = lines[..4].iter().map(|line| line.chars().count()).collect();
         assert!(lengths.windows(2).all(|pair| pair[0] == pair[1]), "{text}");
-        assert!(text.contains("Each cause lasts 6 s") && text.contains("at most 7 ms apart"), "{text}");
+        assert!(
+            text.contains("Each cause lasts 6 s") && text.contains("at most 7 ms apart"),
+            "{text}"
+        );
     }
 }

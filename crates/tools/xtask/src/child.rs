@@ -16,7 +16,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Waits for a program's exit. After `limit`, ends it together with the processes that it started.
 pub fn status(command: &mut Command, limit: Duration) -> Result<ExitStatus, TaskError> {
     let program = describe(command);
-    let failed = |source| TaskError::Start { program: program.clone(), source };
+    let failed = |source| TaskError::Start {
+        program: program.clone(),
+        source,
+    };
     offer_to(command);
     // The child stays in this process group, so that Ctrl-C reaches it.
     let mut child = command.stdin(Stdio::null()).spawn().map_err(failed)?;
@@ -37,12 +40,17 @@ pub fn status(command: &mut Command, limit: Duration) -> Result<ExitStatus, Task
 
 /// Like [`status`], and also returns the standard output.
 pub fn capture(command: &mut Command, limit: Duration) -> Result<(ExitStatus, Vec<u8>), TaskError> {
-    let failed = |source| TaskError::File { path: std::env::temp_dir(), source };
+    let failed = |source| TaskError::File {
+        path: std::env::temp_dir(),
+        source,
+    };
     // A pipe would have no end while a leftover process holds it.
     let mut file = tempfile::tempfile().map_err(failed)?;
     let status = status(command.stdout(file.try_clone().map_err(failed)?), limit)?;
     let mut printed = Vec::new();
-    file.rewind().and_then(|()| file.read_to_end(&mut printed)).map_err(failed)?;
+    file.rewind()
+        .and_then(|()| file.read_to_end(&mut printed))
+        .map_err(failed)?;
     Ok((status, printed))
 }
 
@@ -78,7 +86,12 @@ mod tests {
     fn the_deadline_also_ends_a_detached_process() {
         let (mut reader, writer) = io::pipe().unwrap();
         let mut command = Command::new("sh");
-        command.args(["-c", "setsid sh -c 'echo started; sleep 30; echo survived' & wait"]).stdout(writer);
+        command
+            .args([
+                "-c",
+                "setsid sh -c 'echo started; sleep 30; echo survived' & wait",
+            ])
+            .stdout(writer);
         let error = status(&mut command, Duration::from_secs(2)).unwrap_err();
         assert!(matches!(error, TaskError::TimedOut { .. }), "{error}");
         drop(command);
@@ -87,7 +100,13 @@ mod tests {
 
     #[test]
     fn output_and_exit_code_are_returned() {
-        let ended = capture(Command::new("sh").args(["-c", "echo text; exit 5"]), Duration::from_mins(1));
-        assert_eq!(ended.map(|(status, text)| (status.code(), text)).unwrap(), (Some(5), b"text\n".into()));
+        let ended = capture(
+            Command::new("sh").args(["-c", "echo text; exit 5"]),
+            Duration::from_mins(1),
+        );
+        assert_eq!(
+            ended.map(|(status, text)| (status.code(), text)).unwrap(),
+            (Some(5), b"text\n".into())
+        );
     }
 }

@@ -51,7 +51,10 @@ struct Guards {
 /// All files in `scenarios/`, in the order of their names.
 fn read() -> Result<Vec<Scenario>, TaskError> {
     let folder = root().join("scenarios");
-    let failed = |path: &Path, source| TaskError::File { path: path.to_owned(), source };
+    let failed = |path: &Path, source| TaskError::File {
+        path: path.to_owned(),
+        source,
+    };
     let entries = fs::read_dir(&folder).map_err(|error| failed(&folder, error))?;
     let mut scenarios = Vec::new();
     for entry in entries {
@@ -99,7 +102,9 @@ impl Drill {
 
     fn command(&self, program: &Path, words: [&str; 2], runs: u32) -> Command {
         let mut command = Command::new(program);
-        command.args(words).args([&self.name, "--json", "--runs", &runs.to_string()]);
+        command
+            .args(words)
+            .args([&self.name, "--json", "--runs", &runs.to_string()]);
         if !self.own_timings {
             command.args(["--profile", "lan"]);
         }

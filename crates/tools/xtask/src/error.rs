@@ -10,7 +10,10 @@ use std::time::Duration;
 pub enum TaskError {
     /// A program could not be started.
     #[error("cannot start `{program}`: {source}")]
-    Start { program: String, source: std::io::Error },
+    Start {
+        program: String,
+        source: std::io::Error,
+    },
     /// A program exited with an error.
     #[error("`{program}` ended with {status}")]
     Ended {
@@ -31,16 +34,27 @@ pub enum TaskError {
     Failed(String),
     /// A file could not be read or written.
     #[error("{}: {source}", path.display())]
-    File { path: PathBuf, source: std::io::Error },
+    File {
+        path: PathBuf,
+        source: std::io::Error,
+    },
 }
 
 /// Formats a command as a person would type it in the project's folder.
 pub fn describe(command: &Command) -> String {
     let program = Path::new(command.get_program());
-    let name = program.file_name().unwrap_or(command.get_program()).to_string_lossy().into_owned();
+    let name = program
+        .file_name()
+        .unwrap_or(command.get_program())
+        .to_string_lossy()
+        .into_owned();
     let root = root();
     command.get_args().fold(name, |line, argument| {
         let argument = Path::new(argument);
-        line + " " + &argument.strip_prefix(&root).unwrap_or(argument).to_string_lossy()
+        line + " "
+            + &argument
+                .strip_prefix(&root)
+                .unwrap_or(argument)
+                .to_string_lossy()
     })
 }

@@ -20,15 +20,22 @@ pub fn temporary_folder() -> PathBuf {
     const FREE_BYTES_MIN: u64 = 4 << 30;
     let memory = Path::new("/dev/shm");
     let is_usable = rustix::fs::statvfs(memory).is_ok_and(|about| {
-        about.f_bavail * about.f_frsize >= FREE_BYTES_MIN && !about.f_flag.contains(StatVfsMountFlags::NOEXEC)
+        about.f_bavail * about.f_frsize >= FREE_BYTES_MIN
+            && !about.f_flag.contains(StatVfsMountFlags::NOEXEC)
     });
-    if is_usable { memory.to_owned() } else { std::env::temp_dir() }
+    if is_usable {
+        memory.to_owned()
+    } else {
+        std::env::temp_dir()
+    }
 }
 
 /// Folder of cargo's downloads.
 pub fn cargo_home() -> PathBuf {
-    std::env::var_os("CARGO_HOME")
-        .map_or_else(|| std::env::home_dir().unwrap_or_default().join(".cargo"), PathBuf::from)
+    std::env::var_os("CARGO_HOME").map_or_else(
+        || std::env::home_dir().unwrap_or_default().join(".cargo"),
+        PathBuf::from,
+    )
 }
 
 pub(crate) fn folder() -> PathBuf {
@@ -48,7 +55,11 @@ pub(crate) fn nodejs() -> PathBuf {
 pub(crate) fn search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let last = ["/usr/sbin".into(), "/sbin".into(), folder().join("bin")];
-    [nodejs().join("bin")].into_iter().chain(std::env::split_paths(&path)).chain(last).collect()
+    [nodejs().join("bin")]
+        .into_iter()
+        .chain(std::env::split_paths(&path))
+        .chain(last)
+        .collect()
 }
 
 /// Lets a child find the fetched programs and files.

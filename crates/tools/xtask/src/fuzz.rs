@@ -39,7 +39,11 @@ pub fn run_all(arguments: &FuzzArguments) -> Result<(), TaskError> {
             FOLDER,
             "--target-dir",
         ]);
-        command.arg(target().join("fuzz")).arg(reader).arg(corpus).arg(format!("{FOLDER}/seeds/{reader}"));
+        command
+            .arg(target().join("fuzz"))
+            .arg(reader)
+            .arg(corpus)
+            .arg(format!("{FOLDER}/seeds/{reader}"));
         command.args([
             "--",
             "-timeout=60",

@@ -14,7 +14,13 @@ const MANIFESTS: [&str; 2] = ["Cargo.toml", "crates/tools/models/Cargo.toml"];
 /// Runs the checks until one fails.
 pub fn run_all() -> Result<(), TaskError> {
     for manifest in MANIFESTS {
-        run(&mut cargo(&["fmt", "--all", "--check", "--manifest-path", manifest]))?;
+        run(&mut cargo(&[
+            "fmt",
+            "--all",
+            "--check",
+            "--manifest-path",
+            manifest,
+        ]))?;
     }
 
     // The feature and the flag add the targets of `cargo fuzz`, and change no dependency of the product.
@@ -24,18 +30,38 @@ pub fn run_all() -> Result<(), TaskError> {
 
     check_scripts()?;
     tools::ensure_cargo_tool(CARGO_DENY)?;
-    run(&mut cargo(&["deny", "--log-level", "error", "check", "licenses", "bans", "sources"]))?;
+    run(&mut cargo(&[
+        "deny",
+        "--log-level",
+        "error",
+        "check",
+        "licenses",
+        "bans",
+        "sources",
+    ]))?;
     if holds_advisories(&cargo_home().join("advisory-dbs")) {
         run(&mut cargo(&["deny", "--offline", "check", "advisories"]))?;
     } else {
-        anstream::println!("known vulnerabilities were not checked; `cargo deny fetch db` brings their list");
+        anstream::println!(
+            "known vulnerabilities were not checked; `cargo deny fetch db` brings their list"
+        );
     }
     Ok(())
 }
 
 fn clippy(manifest: &str, options: &[&str]) -> Command {
-    let mut command = cargo(&["clippy", "--workspace", "--all-targets", "--manifest-path", manifest]);
-    command.args(options).arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]);
+    let mut command = cargo(&[
+        "clippy",
+        "--workspace",
+        "--all-targets",
+        "--manifest-path",
+        manifest,
+    ]);
+    command
+        .args(options)
+        .arg("--target-dir")
+        .arg(target())
+        .args(["--", "--deny", "warnings"]);
     command
 }
 
@@ -48,17 +74,25 @@ pub fn check_documentation() -> Result<(), TaskError> {
 /// Checks the types in the scripts of `tests/media`, beside their packages.
 fn check_scripts() -> Result<(), TaskError> {
     let folder = target().join("media");
-    crate::prerequisites::npm_packages("media")
-        .map_err(|why| TaskError::File { path: folder.clone(), source: std::io::Error::other(why) })?;
+    crate::prerequisites::npm_packages("media").map_err(|why| TaskError::File {
+        path: folder.clone(),
+        source: std::io::Error::other(why),
+    })?;
     let check = "cp \"$0\"/*.mjs . && node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict --noUnusedLocals \
                  --skipLibCheck --target es2022 --module nodenext *.mjs";
-    run(Command::new("sh").args(["-c", check]).arg(root().join("tests/media")).current_dir(folder)).map(drop)
+    run(Command::new("sh")
+        .args(["-c", check])
+        .arg(root().join("tests/media"))
+        .current_dir(folder))
+    .map(drop)
 }
 
 /// Whether cargo-deny's folder holds a database. Its lock file proves no database, because even a failed lookup creates it.
 fn holds_advisories(folder: &Path) -> bool {
     let inside = fs::read_dir(folder).into_iter().flatten().flatten();
-    inside.into_iter().any(|database| database.path().join("crates").is_dir())
+    inside
+        .into_iter()
+        .any(|database| database.path().join("crates").is_dir())
 }
 
 #[cfg(test)]

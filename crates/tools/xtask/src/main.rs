@@ -1,6 +1,9 @@
 //! `cargo xtask`: checks and packages this project. One command runs a sample of the checks, and one the strict ones.
 
-#![allow(unreachable_pub, reason = "a binary has no exports; `pub` marks a module's interface")]
+#![allow(
+    unreachable_pub,
+    reason = "a binary has no exports; `pub` marks a module's interface"
+)]
 
 mod accept;
 #[cfg(test)]
@@ -73,7 +76,9 @@ fn main() -> ExitCode {
         Task::Fuzz(arguments) => fuzz::run_all(&arguments),
         Task::Accept(arguments) => accept::run_parts(&arguments),
         Task::Bench(arguments) => bench::measure(&arguments),
-        Task::Dist => dist::build_program(&[]).map(|program| anstream::println!("{}", program.display())),
+        Task::Dist => {
+            dist::build_program(&[]).map(|program| anstream::println!("{}", program.display()))
+        }
         Task::Package(arguments) => package::build(&arguments),
         Task::Release => release::build(),
         Task::Sim(arguments) => simulate::run(&arguments),

@@ -86,7 +86,9 @@ fn media_worker() -> Result<(), String> {
         ("/usr/include/nlohmann/json.hpp", "nlohmann-json3-dev"),
     ]);
     let mut build = Command::new("node");
-    build.arg(root().join("tests/media/build-worker.mjs")).current_dir(target().join("media"));
+    build
+        .arg(root().join("tests/media/build-worker.mjs"))
+        .current_dir(target().join("media"));
     run(&mut build).map(drop).map_err(|error| error.to_string())
 }
 
@@ -99,7 +101,8 @@ fn python_grpc() -> Result<(), String> {
 /// Installs each listed version of redis-py into its own folder. Returns the reason on failure.
 fn python_redis() -> Result<(), String> {
     python_packages("redis-clients", "python-versions.txt", |folder, list| {
-        list.lines().try_for_each(|version| pip_install(&folder.join(version), &[version]))
+        list.lines()
+            .try_for_each(|version| pip_install(&folder.join(version), &[version]))
     })
 }
 
@@ -110,8 +113,8 @@ fn python_packages(
     install: fn(&Path, &str) -> Result<(), TaskError>,
 ) -> Result<(), String> {
     let folder = target().join(name).join("python");
-    let wanted =
-        fs::read_to_string(root().join("tests").join(name).join(list)).map_err(|error| error.to_string())?;
+    let wanted = fs::read_to_string(root().join("tests").join(name).join(list))
+        .map_err(|error| error.to_string())?;
     if fs::read_to_string(folder.join(list)).is_ok_and(|installed| installed == wanted) {
         return Ok(());
     }
@@ -123,9 +126,19 @@ fn python_packages(
 }
 
 fn pip_install(folder: &Path, packages: &[&str]) -> Result<(), TaskError> {
-    let options =
-        ["install", "--quiet", "--upgrade", "--only-binary=:all:", "--disable-pip-version-check", "--target"];
-    run(Command::new("pip3").args(options).arg(folder).args(packages)).map(drop)
+    let options = [
+        "install",
+        "--quiet",
+        "--upgrade",
+        "--only-binary=:all:",
+        "--disable-pip-version-check",
+        "--target",
+    ];
+    run(Command::new("pip3")
+        .args(options)
+        .arg(folder)
+        .args(packages))
+    .map(drop)
 }
 
 /// Installs the locked npm packages of a folder in `tests` into the target folder. Returns the reason on failure.
@@ -138,14 +151,21 @@ pub fn npm_packages(name: &str) -> Result<(), String> {
         return Ok(());
     }
     let install = || -> Result<(), TaskError> {
-        let failed = |source| TaskError::File { path: folder.clone(), source };
+        let failed = |source| TaskError::File {
+            path: folder.clone(),
+            source,
+        };
         fs::create_dir_all(&folder).map_err(failed)?;
         for file in [".npmrc", "package.json", "package-lock.json"] {
             fs::copy(source.join(file), folder.join(file)).map_err(failed)?;
         }
         // None of the packages needs an install script.
         let arguments = ["ci", "--ignore-scripts", "--no-progress", "--prefix"];
-        run(Command::new("npm").args(arguments).arg(&folder).current_dir(&folder)).map(drop)
+        run(Command::new("npm")
+            .args(arguments)
+            .arg(&folder)
+            .current_dir(&folder))
+        .map(drop)
     };
     install().map_err(|error| error.to_string())
 }
@@ -171,14 +191,23 @@ fn debian_root() -> Result<(), String> {
     if done.is_dir() && fs::read_to_string(&has).is_ok_and(|has| has == packages) {
         return Ok(());
     }
-    anstream::println!("creating a minimal Debian root for testing the package; it is kept for later runs");
+    anstream::println!(
+        "creating a minimal Debian root for testing the package; it is kept for later runs"
+    );
     let make = || -> Result<(), TaskError> {
         // Remove an outdated or incomplete root.
-        run(Command::new("rm").args(["--recursive", "--force"]).args([&done, &new]))?;
+        run(Command::new("rm")
+            .args(["--recursive", "--force"])
+            .args([&done, &new]))?;
         make_folder(&new)?;
         let include = format!("--include={packages}");
-        run(Command::new("mmdebstrap").args(["--variant=minbase", &include, DEBIAN]).arg(&new))?;
-        let failed = |source| TaskError::File { path: done.clone(), source };
+        run(Command::new("mmdebstrap")
+            .args(["--variant=minbase", &include, DEBIAN])
+            .arg(&new))?;
+        let failed = |source| TaskError::File {
+            path: done.clone(),
+            source,
+        };
         fs::rename(&new, &done).map_err(failed)?;
         fs::write(&has, &packages).map_err(failed)
     };
@@ -199,7 +228,12 @@ pub fn lab() -> Result<(), &'static str> {
     if !(netns("add") && netns("delete")) {
         return Err("network namespaces cannot be made here");
     }
-    if fs::File::options().read(true).write(true).open("/dev/net/tun").is_err() {
+    if fs::File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/net/tun")
+        .is_err()
+    {
         return Err("/dev/net/tun cannot be opened here");
     }
     Ok(())

@@ -15,9 +15,19 @@ pub fn build() -> Result<(), TaskError> {
     run(Command::new("cp")
         .arg(&program)
         .arg(folder.join(format!("{name}-linux-{}", std::env::consts::ARCH))))?;
-    package::pack(&build_program(&[])?, Some(&build_tool("twinsite-tools")?), &folder)?;
-    run(Command::new("cp").arg(counts()?).arg(folder.join(format!("{name}.profdata"))))?;
+    package::pack(
+        &build_program(&[])?,
+        Some(&build_tool("twinsite-tools")?),
+        &folder,
+    )?;
+    run(Command::new("cp")
+        .arg(counts()?)
+        .arg(folder.join(format!("{name}.profdata"))))?;
     write(&folder.join(format!("{name}.cdx.json")), &sbom::document()?)?;
     let checksums = "sha256sum twinsite* > SHA256SUMS && cat SHA256SUMS";
-    run(Command::new("sh").args(["-c", checksums]).env("LC_ALL", "C").current_dir(&folder)).map(drop)
+    run(Command::new("sh")
+        .args(["-c", checksums])
+        .env("LC_ALL", "C")
+        .current_dir(&folder))
+    .map(drop)
 }

@@ -15,7 +15,10 @@ pub fn reports() -> PathBuf {
 pub fn publish_table(name: &str, title: &str) -> Result<(), TaskError> {
     let file = format!("{name}.md");
     let table = read(&reports().join(&file))?.replace("xtask bench", "xtask bench --profile dist");
-    write(&root().join("docs/benchmarks").join(&file), &format!("# {title}\n\n{table}"))
+    write(
+        &root().join("docs/benchmarks").join(&file),
+        &format!("# {title}\n\n{table}"),
+    )
 }
 
 /// Copies the table and the plots of a benchmark into the manual.
@@ -34,14 +37,21 @@ pub fn publish_plots(name: &str, title: &str, machine: &str) -> Result<(), TaskE
 pub fn record(part: &str, passed: usize, total: usize, seconds: f64) -> Result<(), TaskError> {
     let path = root().join("docs/acceptance.md");
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let cells = format!("{passed} of {total} | {:.0} | {}", seconds / 60.0, &now[..10]);
+    let cells = format!(
+        "{passed} of {total} | {:.0} | {}",
+        seconds / 60.0,
+        &now[..10]
+    );
     write(&path, &with_row(&read(&path)?, part, &cells))
 }
 
 /// Replaces a row of the table at the end of a page. The newest row comes last.
 fn with_row(page: &str, part: &str, cells: &str) -> String {
     let key = format!("| `{part}` |");
-    let kept: Vec<_> = page.lines().filter(|line| !line.starts_with(&key)).collect();
+    let kept: Vec<_> = page
+        .lines()
+        .filter(|line| !line.starts_with(&key))
+        .collect();
     format!("{}\n{key} {cells} |\n", kept.join("\n"))
 }
 

@@ -24,7 +24,12 @@ struct LockedCrate {
 pub fn document() -> Result<String, TaskError> {
     let lock: LockFile = toml::from_str(&read(&root().join("Cargo.lock"))?)
         .map_err(|error| TaskError::Failed(format!("Cargo.lock: {error}")))?;
-    let mut tree = cargo(&["tree", "--locked", "--package=twinsite", "--edges=normal,no-proc-macro"]);
+    let mut tree = cargo(&[
+        "tree",
+        "--locked",
+        "--package=twinsite",
+        "--edges=normal,no-proc-macro",
+    ]);
     let tree = output(tree.args(["--prefix=none", "--format={p}|{l}|"]));
     let tree = tree.ok_or_else(|| {
         TaskError::Failed("`cargo tree --locked` failed; run it to see the cause".to_owned())
@@ -41,17 +46,19 @@ pub fn document() -> Result<String, TaskError> {
             "hashes": [{ "alg": "SHA-256", "content": checksum.as_ref()? }],
         }))
     });
-    let glibc = output(Command::new("dpkg-query").args(["--show", "--showformat=${Version}", "libc-bin"]))
-        .map(|version| {
-            json!({
-                "type": "library",
-                "name": "glibc",
-                "version": version,
-                "description": "linked into the static program only",
-                "licenses": [{ "expression": "LGPL-2.1-or-later" }],
-            })
-        });
-    let program = json!({ "type": "application", "name": "twinsite", "version": env!("CARGO_PKG_VERSION") });
+    let glibc =
+        output(Command::new("dpkg-query").args(["--show", "--showformat=${Version}", "libc-bin"]))
+            .map(|version| {
+                json!({
+                    "type": "library",
+                    "name": "glibc",
+                    "version": version,
+                    "description": "linked into the static program only",
+                    "licenses": [{ "expression": "LGPL-2.1-or-later" }],
+                })
+            });
+    let program =
+        json!({ "type": "application", "name": "twinsite", "version": env!("CARGO_PKG_VERSION") });
     let document = json!({
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
@@ -66,9 +73,14 @@ mod tests {
     #[test]
     #[ignore = "runs cargo"]
     fn only_linked_crates_are_listed() {
-        let document: serde_json::Value = serde_json::from_str(&super::document().unwrap()).unwrap();
+        let document: serde_json::Value =
+            serde_json::from_str(&super::document().unwrap()).unwrap();
         let find = |name: &str| {
-            document["components"].as_array().unwrap().iter().find(|entry| entry["name"] == name)
+            document["components"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|entry| entry["name"] == name)
         };
         assert_eq!(find("tokio").unwrap()["licenses"][0]["expression"], "MIT");
         assert_eq!(["proptest", "protox", "syn"].map(find), [None; 3]);

@@ -52,7 +52,12 @@ fn sweep(seeds: u64, first: u64) -> Command {
 
 /// Builds the command that runs seeds for this long.
 pub fn timed_sweep(budget: Duration, first: u64) -> Command {
-    sim(&["--for", &format!("{}s", budget.as_secs()), "--first", &first.to_string()])
+    sim(&[
+        "--for",
+        &format!("{}s", budget.as_secs()),
+        "--first",
+        &first.to_string(),
+    ])
 }
 
 /// Builds and runs the simulation, and prints how to repeat the run.
@@ -73,6 +78,8 @@ pub fn run(arguments: &SimulateArguments) -> Result<(), TaskError> {
 /// Searches a seed for each seeded bug that its stored seed no longer exposes, and rewrites `mistakes.json`.
 pub fn find_seeds(filter: Option<&str>) -> Result<(), TaskError> {
     let mut command = cargo(&["test", "--workspace", "--test", "mistakes"]);
-    command.args(["--", "--nocapture", "--include-ignored"]).env("TWINSITE_UPDATE_SEEDS", "1");
+    command
+        .args(["--", "--nocapture", "--include-ignored"])
+        .env("TWINSITE_UPDATE_SEEDS", "1");
     run_program(command.envs(filter.map(|filter| ("TWINSITE_MISTAKE", filter)))).map(drop)
 }

@@ -44,13 +44,18 @@ pub fn run_selected(arguments: &TestArguments) -> Result<(), TaskError> {
     };
 
     // An option of `nextest run` may be unknown to `nextest list`, so only the leading names narrow the list.
-    let names = arguments.nextest.iter().take_while(|argument| !argument.starts_with('-'));
+    let names = arguments
+        .nextest
+        .iter()
+        .take_while(|argument| !argument.starts_with('-'));
     prepare(nextest("list").args(selection.arguments()).args(names))?;
     settle_disk()?;
 
     take_skipped();
     rustix::process::setpriority_process(None, NODE_NICE).ok();
-    let result = run(nextest("run").args(selection.arguments()).args(&arguments.nextest));
+    let result = run(nextest("run")
+        .args(selection.arguments())
+        .args(&arguments.nextest));
     for line in take_skipped() {
         anstream::println!("skipped {line}");
     }
@@ -69,7 +74,10 @@ pub fn prepare(list: &mut Command) -> Result<(), TaskError> {
     ensure_cargo_tool(CARGO_NEXTEST)?;
     let (status, printed) = child::capture(list.arg("--message-format=oneline"), TIME_LIMIT)?;
     if !status.success() {
-        return Err(TaskError::Ended { program: describe(list), status });
+        return Err(TaskError::Ended {
+            program: describe(list),
+            status,
+        });
     }
 
     let tests = String::from_utf8_lossy(&printed);
@@ -79,7 +87,9 @@ pub fn prepare(list: &mut Command) -> Result<(), TaskError> {
 /// Builds a command of nextest that also covers the targets and the tests that `cargo test` leaves out.
 pub fn nextest(verb: &str) -> Command {
     let mut command = cargo(&["nextest", verb, "--all-targets", "--run-ignored=all"]);
-    command.env("TWINSITE_SKIPPED", skipped_file()).env("TMPDIR", temporary_folder());
+    command
+        .env("TWINSITE_SKIPPED", skipped_file())
+        .env("TMPDIR", temporary_folder());
     command
 }
 

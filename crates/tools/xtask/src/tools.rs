@@ -43,7 +43,9 @@ const UNPACKABLE: [&str; 16] = [
 
 /// Whether a program, or a file with an absolute path, is installed or fetched.
 pub fn found(name: &str) -> bool {
-    search_path().iter().any(|folder| folder.join(name).is_file())
+    search_path()
+        .iter()
+        .any(|folder| folder.join(name).is_file())
         || unpacked_root().join(name.trim_start_matches('/')).is_file()
 }
 
@@ -58,22 +60,41 @@ pub fn ensure_cargo_tool((name, version): (&str, &str)) -> Result<(), TaskError>
     if fetch_from_conda(&prefix, &format!("{name}={version}")) {
         return add_launcher(&prefix.join("bin").join(name));
     }
-    let mut install =
-        cargo(&["install", "--locked", "--debug", name, "--version", &format!("^{version}"), "--root"]);
-    run(install.arg(folder()).env("CARGO_PROFILE_DEV_DEBUG", "false")).map(drop)
+    let mut install = cargo(&[
+        "install",
+        "--locked",
+        "--debug",
+        name,
+        "--version",
+        &format!("^{version}"),
+        "--root",
+    ]);
+    run(install
+        .arg(folder())
+        .env("CARGO_PROFILE_DEV_DEBUG", "false"))
+    .map(drop)
 }
 
 /// Installs a package of conda-forge below `prefix`, if this machine has micromamba.
 fn fetch_from_conda(prefix: &Path, package: &str) -> bool {
     let mut conda = Command::new("micromamba");
-    conda.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
+    conda.args([
+        "create",
+        "--yes",
+        "--quiet",
+        "--override-channels",
+        "--channel",
+        "conda-forge",
+        "--prefix",
+    ]);
     found("micromamba") && run(conda.arg(prefix).arg(package)).is_ok()
 }
 
 /// Fetches Node.js and npm, unless this machine's are new enough. Returns the reason on failure.
 pub fn ensure_nodejs() -> Result<(), String> {
     let is_usable = || {
-        let major = output(Command::new("node").args(["--print", "parseInt(process.versions.node)"]));
+        let major =
+            output(Command::new("node").args(["--print", "parseInt(process.versions.node)"]));
         major.and_then(|major| major.parse().ok()) >= Some(NODEJS_MIN) && found("npm")
     };
     if is_usable() {
@@ -82,14 +103,30 @@ pub fn ensure_nodejs() -> Result<(), String> {
     anstream::println!("fetching Node.js {NODEJS} into {}", nodejs().display());
     // Without micromamba, the npm of Debian fetches both.
     if !fetch_from_conda(&nodejs(), &format!("nodejs={NODEJS}")) && ensure("npm", "npm") {
-        let processor = if std::env::consts::ARCH == "aarch64" { "arm64" } else { "x64" };
+        let processor = if std::env::consts::ARCH == "aarch64" {
+            "arm64"
+        } else {
+            "x64"
+        };
         let mut npm = Command::new("npm");
-        npm.args(["install", "--global", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"])
-            .arg(nodejs());
-        run(npm.args([format!("node-linux-{processor}@{NODEJS}"), format!("npm@{NPM}")]))
-            .map_err(|error| error.to_string())?;
+        npm.args([
+            "install",
+            "--global",
+            "--ignore-scripts",
+            "--no-audit",
+            "--no-fund",
+            "--prefix",
+        ])
+        .arg(nodejs());
+        run(npm.args([
+            format!("node-linux-{processor}@{NODEJS}"),
+            format!("npm@{NPM}"),
+        ]))
+        .map_err(|error| error.to_string())?;
     }
-    is_usable().then_some(()).ok_or_else(|| format!("install Node.js {NODEJS_MIN} or later, with npm"))
+    is_usable()
+        .then_some(())
+        .ok_or_else(|| format!("install Node.js {NODEJS_MIN} or later, with npm"))
 }
 
 /// Returns whether `program` is available, after fetching its Debian package if necessary.
@@ -99,11 +136,19 @@ pub fn ensure(program: &str, package: &str) -> bool {
 
 /// Like [`ensure`] for several programs. Names each package that stays missing.
 pub fn ensure_all(wanted: &[(&str, &str)]) -> bool {
-    let missing = || wanted.iter().filter(|(program, _)| !found(program)).map(|(_, package)| *package);
+    let missing = || {
+        wanted
+            .iter()
+            .filter(|(program, _)| !found(program))
+            .map(|(_, package)| *package)
+    };
     if found("apt-get") {
         let (unpackable, others): (Vec<_>, Vec<_>) =
             missing().partition(|package| UNPACKABLE.contains(package));
-        for error in [install(&others), unpack(&unpackable)].into_iter().filter_map(Result::err) {
+        for error in [install(&others), unpack(&unpackable)]
+            .into_iter()
+            .filter_map(Result::err)
+        {
             anstream::eprintln!("xtask: {error}");
         }
     }
@@ -116,7 +161,10 @@ pub fn ensure_all(wanted: &[(&str, &str)]) -> bool {
 
 fn apt(arguments: &[&str]) -> Command {
     let mut command = Command::new("apt-get");
-    command.env("DEBIAN_FRONTEND", "noninteractive").args(["--yes", "--quiet"]).args(arguments);
+    command
+        .env("DEBIAN_FRONTEND", "noninteractive")
+        .args(["--yes", "--quiet"])
+        .args(arguments);
     command
 }
 
@@ -124,10 +172,16 @@ fn install(packages: &[&str]) -> Result<(), TaskError> {
     if packages.is_empty() || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    anstream::println!("installing on this machine, because they cannot be unpacked: {}", packages.join(" "));
+    anstream::println!(
+        "installing on this machine, because they cannot be unpacked: {}",
+        packages.join(" ")
+    );
     run(&mut apt(&["update"]))?;
     // At this run level, no dependency starts a service.
-    run(apt(&["install", "--no-install-recommends"]).env("RUNLEVEL", "1").args(packages)).map(drop)
+    run(apt(&["install", "--no-install-recommends"])
+        .env("RUNLEVEL", "1")
+        .args(packages))
+    .map(drop)
 }
 
 /// Unpacks packages with the dependencies that this machine lacks. Needs no root, and runs no script of a package.
@@ -135,7 +189,11 @@ fn unpack(packages: &[&str]) -> Result<(), TaskError> {
     if packages.is_empty() {
         return Ok(());
     }
-    anstream::println!("unpacking below {}: {}", folder().display(), packages.join(" "));
+    anstream::println!(
+        "unpacking below {}: {}",
+        folder().display(),
+        packages.join(" ")
+    );
     let state = folder().join("apt");
     for part in ["lists/partial", "archives/partial"] {
         make_folder(&state.join(part))?;
@@ -146,12 +204,24 @@ fn unpack(packages: &[&str]) -> Result<(), TaskError> {
         "-oDebug::NoLocking=1".to_owned(),
     ];
     run(apt(&["update"]).args(&options))?;
-    run(apt(&["install", "--download-only", "--no-install-recommends"]).args(&options).args(packages))?;
-    for archive in files_in(&state.join("archives")).filter(|file| file.extension() == Some("deb".as_ref())) {
-        run(Command::new("dpkg-deb").arg("--extract").arg(archive).arg(unpacked_root()))?;
+    run(
+        apt(&["install", "--download-only", "--no-install-recommends"])
+            .args(&options)
+            .args(packages),
+    )?;
+    for archive in
+        files_in(&state.join("archives")).filter(|file| file.extension() == Some("deb".as_ref()))
+    {
+        run(Command::new("dpkg-deb")
+            .arg("--extract")
+            .arg(archive)
+            .arg(unpacked_root()))?;
     }
     let folders = ["bin", "sbin", "usr/bin", "usr/sbin"].map(|folder| unpacked_root().join(folder));
-    folders.iter().flat_map(|folder| files_in(folder)).try_for_each(|program| add_launcher(&program))
+    folders
+        .iter()
+        .flat_map(|folder| files_in(folder))
+        .try_for_each(|program| add_launcher(&program))
 }
 
 fn files_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
@@ -169,7 +239,9 @@ fn add_launcher(program: &Path) -> Result<(), TaskError> {
     let libraries = ["lib", "usr/lib"].map(|folder| {
         quoted(&unpacked_root().join(format!("{folder}/{}-linux-gnu", std::env::consts::ARCH)))
     });
-    let path = folder().join("bin").join(program.file_name().unwrap_or_default());
+    let path = folder()
+        .join("bin")
+        .join(program.file_name().unwrap_or_default());
     make_folder(&folder().join("bin"))?;
     write(
         &path,

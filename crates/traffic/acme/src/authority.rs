@@ -9,8 +9,8 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{StatusCode, header};
 use instant_acme::{
-    Account, AccountCredentials, CertificateIdentifier, Error, ExternalAccountKey, Identifier, NewAccount,
-    NewOrder, Order, OrderStatus,
+    Account, AccountCredentials, CertificateIdentifier, Error, ExternalAccountKey, Identifier,
+    NewAccount, NewOrder, Order, OrderStatus,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -51,27 +51,51 @@ impl<'a> Authority<'a> {
             && let Some(key) = cluster.find_key(&known.key, acme.retry_delay.0).await
             && let Ok(PrivateKeyDer::Pkcs8(key)) = key.der()
         {
-            let account =
-                builder.from_parts(known.url.clone(), key, spec.directory.clone()).await.map_err(failed)?;
-            return Ok(Self { spec, is_new_account: false, account, transport, cluster });
+            let account = builder
+                .from_parts(known.url.clone(), key, spec.directory.clone())
+                .await
+                .map_err(failed)?;
+            return Ok(Self {
+                spec,
+                is_new_account: false,
+                account,
+                transport,
+                cluster,
+            });
         }
-        let binding =
-            spec.external_account.as_ref().map(external_account).transpose().map_err(OrderError::Local)?;
-        let contact: Vec<_> = acme.contact.iter().map(|address| format!("mailto:{address}")).collect();
+        let binding = spec
+            .external_account
+            .as_ref()
+            .map(external_account)
+            .transpose()
+            .map_err(OrderError::Local)?;
+        let contact: Vec<_> = acme
+            .contact
+            .iter()
+            .map(|address| format!("mailto:{address}"))
+            .collect();
         let contact: Vec<_> = contact.iter().map(String::as_str).collect();
         let new = NewAccount {
             contact: &contact,
             terms_of_service_agreed: acme.accept_terms,
             only_return_existing: false,
         };
-        let created = builder.create(&new, spec.directory.clone(), binding.as_ref()).await;
+        let created = builder
+            .create(&new, spec.directory.clone(), binding.as_ref())
+            .await;
         let (account, credentials) = created.map_err(|error| match failed(error) {
             OrderError::Rejected(text) if binding.is_some() => OrderError::Rejected(format!(
                 "{text}; if the key of `external_account` is used or has expired, get a new one"
             )),
             error => error,
         })?;
-        let this = Self { spec, is_new_account: true, account, transport, cluster };
+        let this = Self {
+            spec,
+            is_new_account: true,
+            account,
+            transport,
+            cluster,
+        };
         this.record(&credentials).await?;
         tracing::info!(account = this.account.id(), "acme account created");
         Ok(this)
@@ -80,14 +104,21 @@ impl<'a> Authority<'a> {
     /// Gives the account a new key, if an excluded node may know the present one (RFC 8555 section 7.3.5).
     pub(crate) async fn replace_exposed_key(mut self) -> Result<(), OrderError> {
         let (cluster, directory) = (self.cluster, &self.spec.directory);
-        if !cluster.state().acme.accounts.get(directory).is_some_and(|account| account.is_key_exposed) {
+        if !cluster
+            .state()
+            .acme
+            .accounts
+            .get(directory)
+            .is_some_and(|account| account.is_key_exposed)
+        {
             return Ok(());
         }
         // An issuer that cannot commit the new key would lose the account.
         cluster.catch_up().await;
         if cluster.state().acme.issuer == Some(cluster.me()) {
             let changed = self.account.update_key().await;
-            self.record(&changed.map_err(|error| self.error(&error))?).await?;
+            self.record(&changed.map_err(|error| self.error(&error))?)
+                .await?;
             tracing::info!(account = self.account.id(), "acme account key replaced");
         }
         Ok(())
@@ -95,14 +126,27 @@ impl<'a> Authority<'a> {
 
     /// Shares the account's key, and commits the account.
     async fn record(&self, credentials: &AccountCredentials) -> Result<(), OrderError> {
-        let pair = rcgen::KeyPair::try_from(credentials.private_key()).map_err(|error| error.to_string());
-        let key =
-            pair.and_then(|pair| PrivateKey::from_pem(pair.serialize_pem())).map_err(OrderError::Local)?;
-        self.cluster.share_key(&key).await.map_err(OrderError::Local)?;
-        let (url, authority) = (self.account.id().to_owned(), self.spec.directory.clone());
-        let account = Some(AcmeAccount { url, key: key.id().clone(), is_key_exposed: false });
+        let pair =
+            rcgen::KeyPair::try_from(credentials.private_key()).map_err(|error| error.to_string());
+        let key = pair
+            .and_then(|pair| PrivateKey::from_pem(pair.serialize_pem()))
+            .map_err(OrderError::Local)?;
         self.cluster
-            .commit(AcmeCommand::SetAccount { issuer: self.cluster.me(), authority, account })
+            .share_key(&key)
+            .await
+            .map_err(OrderError::Local)?;
+        let (url, authority) = (self.account.id().to_owned(), self.spec.directory.clone());
+        let account = Some(AcmeAccount {
+            url,
+            key: key.id().clone(),
+            is_key_exposed: false,
+        });
+        self.cluster
+            .commit(AcmeCommand::SetAccount {
+                issuer: self.cluster.me(),
+                authority,
+                account,
+            })
             .await?;
         Ok(())
     }
@@ -114,12 +158,17 @@ impl<'a> Authority<'a> {
 
     /// Returns the delay that the last response asks for.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
-        self.transport.last_response()?.retry_after(self.cluster.now())
+        self.transport
+            .last_response()?
+            .retry_after(self.cluster.now())
     }
 
     /// Fetches an order.
     pub(crate) async fn order(&self, url: &str) -> Result<Order, OrderError> {
-        self.account.order(url.to_owned()).await.map_err(|error| self.error(&error))
+        self.account
+            .order(url.to_owned())
+            .await
+            .map_err(|error| self.error(&error))
     }
 
     /// Requests an order. Naming the certificate that it replaces exempts it from some rate limits.
@@ -133,7 +182,8 @@ impl<'a> Authority<'a> {
             Some(profile) => NewOrder::new(&identifiers).profile(profile),
             None => NewOrder::new(&identifiers),
         };
-        let own = current.filter(|current| current.authority.as_ref() == Some(&self.spec.directory));
+        let own =
+            current.filter(|current| current.authority.as_ref() == Some(&self.spec.directory));
         if let Some(replaced) = own.and_then(renewal_id) {
             match self.account.new_order(&request().replaces(replaced)).await {
                 Ok(order) => return Ok(order),
@@ -163,10 +213,16 @@ impl<'a> Authority<'a> {
     /// one lacks its raised limits and may need another external account key.
     async fn is_account_closed(&self) -> bool {
         let result = self.account.order(self.account.id().to_owned()).await;
-        match self.transport.last_response().filter(|response| response.status.is_success()) {
+        match self
+            .transport
+            .last_response()
+            .filter(|response| response.status.is_success())
+        {
             Some(response) => {
                 let account: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-                account["status"].as_str().is_some_and(|status| status != "valid")
+                account["status"]
+                    .as_str()
+                    .is_some_and(|status| status != "valid")
             }
             None => result.is_err_and(|error| {
                 has_type(&error, "unauthorized") || has_type(&error, "accountDoesNotExist")
@@ -175,28 +231,42 @@ impl<'a> Authority<'a> {
     }
 
     fn created_url(&self) -> Option<String> {
-        let response =
-            self.transport.last_response().filter(|response| response.status == StatusCode::CREATED)?;
+        let response = self
+            .transport
+            .last_response()
+            .filter(|response| response.status == StatusCode::CREATED)?;
         response.header(header::LOCATION).map(str::to_owned)
     }
 
     /// Searches the account's list of orders (RFC 8555 section 7.1.2.1) for an open one with these names.
     pub(crate) async fn open_order(&self, hosts: &HostNames) -> Result<Option<Order>, OrderError> {
         let account = self.read(self.account.id()).await?;
-        let Some(list) = account["orders"].as_str().filter(|url| !url.is_empty()) else { return Ok(None) };
+        let Some(list) = account["orders"].as_str().filter(|url| !url.is_empty()) else {
+            return Ok(None);
+        };
         let list = self.read(list).await?;
-        let urls: Vec<_> =
-            list["orders"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        let urls: Vec<_> = list["orders"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect();
         // The standard does not specify whether the newest order is the first or the last.
         let (first, rest) = urls.split_at(urls.len().saturating_sub(LISTED_ORDERS_MAX));
-        for url in rest.iter().rev().chain(first.iter().take(LISTED_ORDERS_MAX)) {
+        for url in rest
+            .iter()
+            .rev()
+            .chain(first.iter().take(LISTED_ORDERS_MAX))
+        {
             let order = self.read(url).await?;
             let identifiers = order["identifiers"].as_array().into_iter().flatten();
             let is_open = matches!(
                 serde_json::from_value(order["status"].clone()),
                 Ok(OrderStatus::Pending | OrderStatus::Ready)
             );
-            if is_open && HostNames::new(identifiers.filter_map(|it| it["value"].as_str())) == *hosts {
+            if is_open
+                && HostNames::new(identifiers.filter_map(|it| it["value"].as_str())) == *hosts
+            {
                 return self.order(url).await.map(Some);
             }
         }
@@ -207,7 +277,12 @@ impl<'a> Authority<'a> {
     /// order, so its result is ignored in favour of the raw response.
     async fn read(&self, url: &str) -> Result<Value, OrderError> {
         let result = self.order(url).await;
-        match (self.transport.last_response().filter(|response| response.status.is_success()), result) {
+        match (
+            self.transport
+                .last_response()
+                .filter(|response| response.status.is_success()),
+            result,
+        ) {
             (Some(response), _) => Ok(serde_json::from_slice(&response.body).unwrap_or_default()),
             (None, Ok(_) | Err(OrderError::Rejected(_))) => Ok(Value::Null),
             (None, Err(error)) => Err(error),
@@ -219,12 +294,15 @@ impl<'a> Authority<'a> {
         &self,
         certificate: &IssuedCertificate,
     ) -> Result<Option<([WallTime; 2], Duration)>, OrderError> {
-        let Some(id) = renewal_id(certificate) else { return Ok(None) };
+        let Some(id) = renewal_id(certificate) else {
+            return Ok(None);
+        };
         match self.account.renewal_info(&id).await {
             Ok((info, delay)) => {
                 let window = [info.suggested_window.start, info.suggested_window.end];
-                let millis =
-                    window.map(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0));
+                let millis = window.map(|time| {
+                    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0)
+                });
                 Ok(Some((millis.map(WallTime), delay)))
             }
             Err(Error::Unsupported(_)) => Ok(None),
@@ -235,15 +313,22 @@ impl<'a> Authority<'a> {
 
 fn renewal_id(certificate: &IssuedCertificate) -> Option<CertificateIdentifier<'static>> {
     let der = CertificateDer::from_pem_slice(certificate.chain.as_bytes()).ok()?;
-    CertificateIdentifier::try_from(&der).ok().map(CertificateIdentifier::into_owned)
+    CertificateIdentifier::try_from(&der)
+        .ok()
+        .map(CertificateIdentifier::into_owned)
 }
 
 fn external_account(spec: &ExternalAccountSpec) -> Result<ExternalAccountKey, String> {
     let text = twinsite_diagnostics::read_text(&spec.key_file, HMAC_KEY_BYTES_MAX)
         .map_err(|error| format!("external_account.key_file: {error}"))?;
-    let key = BASE64_URL_SAFE_NO_PAD.decode(text.trim().trim_end_matches('=')).map_err(|_| {
-        format!("{}: it is not base64url; write the authority's HMAC key alone", spec.key_file.display())
-    })?;
+    let key = BASE64_URL_SAFE_NO_PAD
+        .decode(text.trim().trim_end_matches('='))
+        .map_err(|_| {
+            format!(
+                "{}: it is not base64url; write the authority's HMAC key alone",
+                spec.key_file.display()
+            )
+        })?;
     Ok(ExternalAccountKey::new(spec.key_id.clone(), &key))
 }
 
@@ -251,25 +336,43 @@ fn has_type(error: &Error, name: &str) -> bool {
     matches!(error, Error::Api(problem) if is_type(problem, name))
 }
 
-fn classify(error: &Error, authority: &AuthoritySpec, transport: &Transport, now: WallTime) -> OrderError {
+fn classify(
+    error: &Error,
+    authority: &AuthoritySpec,
+    transport: &Transport,
+    now: WallTime,
+) -> OrderError {
     let url = &authority.directory;
     let Some(response) = transport.last_response() else {
         return OrderError::Local(format!(
             "{url} is unreachable: {error}; check the URL and this node's network"
         ));
     };
-    let problem = if let Error::Api(problem) = error { Some(problem) } else { None };
+    let problem = if let Error::Api(problem) = error {
+        Some(problem)
+    } else {
+        None
+    };
     let is = |name| has_type(error, name);
-    let detail =
-        problem.map_or_else(|| format!("status {}, {error}", response.status.as_u16()), describe_with_remedy);
+    let detail = problem.map_or_else(
+        || format!("status {}, {error}", response.status.as_u16()),
+        describe_with_remedy,
+    );
     let is_limited = is("rateLimited") || response.status == StatusCode::TOO_MANY_REQUESTS;
-    let pause = response.retry_after(now).filter(|_| is_limited || response.status.is_server_error());
+    let pause = response
+        .retry_after(now)
+        .filter(|_| is_limited || response.status.is_server_error());
     if let Some(pause) = pause.or(is_limited.then_some(RATE_LIMIT_PAUSE)) {
-        OrderError::RateLimited(format!("{url} asks for a pause until {}: {detail}", now.plus(pause)), pause)
+        OrderError::RateLimited(
+            format!("{url} asks for a pause until {}: {detail}", now.plus(pause)),
+            pause,
+        )
     } else if is("accountDoesNotExist") {
         OrderError::AccountRejected(format!("{url} does not know the account: {detail}"))
     } else if is("externalAccountRequired") {
-        OrderError::Rejected(format!("{url} requires a customer account: set `external_account`"))
+        OrderError::Rejected(format!(
+            "{url} requires a customer account: set `external_account`"
+        ))
     } else if problem.is_none() || is("badNonce") || response.status.is_server_error() {
         OrderError::Temporary(format!("{url} gave no usable response: {detail}"))
     } else {

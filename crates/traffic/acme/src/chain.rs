@@ -20,46 +20,88 @@ pub fn read_chain(
 ) -> Result<(HostNames, IssuedCertificate), String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let chain = chain.map_err(|error| format!("the chain is not PEM: {}", pem_problem(&error)))?;
-    let parsed: Result<Vec<_>, _> =
-        chain.iter().map(|der| X509Certificate::from_der(der).map(|it| it.1)).collect();
+    let parsed: Result<Vec<_>, _> = chain
+        .iter()
+        .map(|der| X509Certificate::from_der(der).map(|it| it.1))
+        .collect();
     let parsed = parsed.map_err(|error| format!("the chain has a damaged certificate: {error}"))?;
-    let own = parsed.first().ok_or("the chain has no certificate: write the whole chain as PEM")?;
-    match parsed.iter().position(|certificate| key_id(certificate.public_key().raw) == *key.id()) {
+    let own = parsed
+        .first()
+        .ok_or("the chain has no certificate: write the whole chain as PEM")?;
+    match parsed
+        .iter()
+        .position(|certificate| key_id(certificate.public_key().raw) == *key.id())
+    {
         Some(0) => {}
         Some(_) => {
-            return Err("the certificates are in the wrong order: put the server's own first".to_owned());
+            return Err(
+                "the certificates are in the wrong order: put the server's own first".to_owned(),
+            );
         }
         None => {
             return Err(
-                "the key belongs to another certificate: use the chain and key of the same one".to_owned()
+                "the key belongs to another certificate: use the chain and key of the same one"
+                    .to_owned(),
             );
         }
     }
-    let time = |time: ASN1Time| WallTime(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1_000));
-    let (begins, expires) = (time(own.validity().not_before), time(own.validity().not_after));
+    let time = |time: ASN1Time| {
+        WallTime(
+            u64::try_from(time.timestamp())
+                .unwrap_or(0)
+                .saturating_mul(1_000),
+        )
+    };
+    let (begins, expires) = (
+        time(own.validity().not_before),
+        time(own.validity().not_after),
+    );
     if expires <= now {
         return Err(format!(
             "the certificate expired at {expires}: use a valid one, or check this host's clock"
         ));
     }
     let names = own.subject_alternative_name().ok().flatten();
-    let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
-        GeneralName::DNSName(name) if !name.contains(',') => Some(name),
-        _ => None,
-    });
-    let (hosts, chain) = (HostNames::new(hosts), chain.iter().map(to_pem).collect::<String>());
+    let hosts = names
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) if !name.contains(',') => Some(name),
+            _ => None,
+        });
+    let (hosts, chain) = (
+        HostNames::new(hosts),
+        chain.iter().map(to_pem).collect::<String>(),
+    );
     if hosts.iter().next().is_none() {
-        return Err("the certificate has no DNS name among its subject alternative names".to_owned());
+        return Err(
+            "the certificate has no DNS name among its subject alternative names".to_owned(),
+        );
     }
     if chain.len() > CHAIN_BYTES_MAX {
-        return Err(format!("the chain has more than {CHAIN_BYTES_MAX} bytes: keep only its intermediates"));
+        return Err(format!(
+            "the chain has more than {CHAIN_BYTES_MAX} bytes: keep only its intermediates"
+        ));
     }
     let serial = own.serial.to_str_radix(16);
-    Ok((hosts, IssuedCertificate { chain, key: key.id().clone(), serial, begins, expires, authority: None }))
+    Ok((
+        hosts,
+        IssuedCertificate {
+            chain,
+            key: key.id().clone(),
+            serial,
+            begins,
+            expires,
+            authority: None,
+        },
+    ))
 }
 
 fn to_pem(certificate: &CertificateDer<'_>) -> String {
-    let lines: String = certificate.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk) + "\n").collect();
+    let lines: String = certificate
+        .chunks(48)
+        .map(|chunk| BASE64_STANDARD.encode(chunk) + "\n")
+        .collect();
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
@@ -74,7 +116,13 @@ mod tests {
     fn certificate(kind: KeyType) -> (String, PrivateKey) {
         let key = PrivateKey::generate(kind).unwrap();
         let params = CertificateParams::new(["Meet.example.org".to_owned()]).unwrap();
-        (params.self_signed(&KeyPair::from_pem(key.expose()).unwrap()).unwrap().pem(), key)
+        (
+            params
+                .self_signed(&KeyPair::from_pem(key.expose()).unwrap())
+                .unwrap()
+                .pem(),
+            key,
+        )
     }
 
     #[test]
@@ -82,8 +130,12 @@ mod tests {
         for kind in [KeyType::P256, KeyType::P384, KeyType::Rsa2048] {
             let (chain, key) = certificate(kind);
             let combined = format!("subject=meet\n{}{chain}", key.expose()).replace('\n', "\r\n");
-            let (hosts, record) =
-                read_chain(&combined, &PrivateKey::from_pem(combined.clone()).unwrap(), NOW).unwrap();
+            let (hosts, record) = read_chain(
+                &combined,
+                &PrivateKey::from_pem(combined.clone()).unwrap(),
+                NOW,
+            )
+            .unwrap();
             assert_eq!(
                 (hosts.to_string().as_str(), &record.chain, &record.key),
                 ("meet.example.org", &chain, key.id())
@@ -100,7 +152,11 @@ mod tests {
             (&format!("{other}{chain}"), NOW, "wrong order"),
             (&chain, WallTime(u64::MAX), "expired"),
             (&chain.repeat(100), NOW, "more than"),
-            ("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", NOW, "damaged"),
+            (
+                "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+                NOW,
+                "damaged",
+            ),
         ] {
             let error = read_chain(pem, &key, now).unwrap_err();
             assert!(error.contains(cause), "{cause}: {error}");

@@ -44,9 +44,17 @@ pub trait ClusterLink: Send + Sync {
     /// Stores a key on this node and on all reachable serving nodes.
     fn share_key<'a>(&'a self, key: &'a PrivateKey) -> BoxFuture<'a, Result<(), String>>;
     /// Returns a key from this node or another one. Waits at most `timeout` for unreachable nodes.
-    fn find_key<'a>(&'a self, id: &'a KeyId, timeout: Duration) -> BoxFuture<'a, Option<PrivateKey>>;
+    fn find_key<'a>(
+        &'a self,
+        id: &'a KeyId,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Option<PrivateKey>>;
     /// Waits until the owners of the floating IPs respond to the challenges of a revision.
     fn await_owners(&self, revision: Revision) -> BoxFuture<'_, Result<(), String>>;
     /// Changes TXT records at the DNS provider. Its rate limit may stretch this over minutes.
-    fn change_txt(&self, provider: DnsProviderKind, change: TxtChange) -> BoxFuture<'_, Result<(), String>>;
+    fn change_txt(
+        &self,
+        provider: DnsProviderKind,
+        change: TxtChange,
+    ) -> BoxFuture<'_, Result<(), String>>;
 }

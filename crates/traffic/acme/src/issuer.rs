@@ -35,9 +35,20 @@ pub struct CertificateIssuer {
 }
 
 impl CertificateIssuer {
-    pub fn new(cluster: Arc<dyn ClusterLink>, acme: AcmeSpec, certificates: BTreeSet<HostNames>) -> Self {
+    pub fn new(
+        cluster: Arc<dyn ClusterLink>,
+        acme: AcmeSpec,
+        certificates: BTreeSet<HostNames>,
+    ) -> Self {
         let (reviews, checks, exposed_keys) = Default::default();
-        Self { cluster, acme, certificates, reviews, checks, exposed_keys }
+        Self {
+            cluster,
+            acme,
+            certificates,
+            reviews,
+            checks,
+            exposed_keys,
+        }
     }
 
     /// Runs until it is dropped. That is safe at any point, because a successor continues from the committed records.
@@ -58,21 +69,32 @@ impl CertificateIssuer {
     /// Does the most urgent piece of work.
     pub(crate) async fn step(&mut self) -> Result<(), CommitRefusal> {
         let (state, empty) = (self.cluster.state(), Arc::default());
-        for (directory, account) in state.acme.accounts.iter().filter(|(_, account)| account.is_key_exposed) {
+        for (directory, account) in state
+            .acme
+            .accounts
+            .iter()
+            .filter(|(_, account)| account.is_key_exposed)
+        {
             if self.exposed_keys.insert(account.key.clone()) {
                 self.checks.remove(directory);
             }
         }
         let record = |hosts| state.acme.certificates.get(hosts).unwrap_or(&empty);
-        let plans = self.certificates.iter().map(|hosts| (hosts, record(hosts).plan(&self.acme, hosts)));
-        let due = plans.filter(|(_, plan)| plan.at <= self.cluster.now()).min_by_key(|(_, plan)| plan.at);
+        let plans = self
+            .certificates
+            .iter()
+            .map(|hosts| (hosts, record(hosts).plan(&self.acme, hosts)));
+        let due = plans
+            .filter(|(_, plan)| plan.at <= self.cluster.now())
+            .min_by_key(|(_, plan)| plan.at);
         // The order itself shows whether its authority works.
         let in_use = due.as_ref().map(|(_, plan)| &plan.authority);
         let is_unchecked =
             |it: &AuthoritySpec| Some(it) != in_use && self.is_check_due(&state, &it.directory);
         if let Some(authority) = self.acme.authorities().into_iter().find(is_unchecked) {
             let delay = check(&*self.cluster, &self.acme, &authority).await?;
-            self.checks.insert(authority.directory, Instant::now() + delay);
+            self.checks
+                .insert(authority.directory, Instant::now() + delay);
             return Ok(());
         }
         let attempt = |hosts| Attempt {
@@ -84,7 +106,9 @@ impl CertificateIssuer {
         if let Some((hosts, plan)) = due {
             let mut attempt = attempt(hosts);
             return match attempt.run(&plan).await {
-                Ok(()) => record_authority_error(&*self.cluster, &plan.authority.directory, None).await,
+                Ok(()) => {
+                    record_authority_error(&*self.cluster, &plan.authority.directory, None).await
+                }
                 Err(error) => {
                     let had_account = state.acme.accounts.contains_key(&plan.authority.directory);
                     record_failure(attempt, &plan.authority.directory, had_account, error).await
@@ -93,21 +117,31 @@ impl CertificateIssuer {
         }
         let unreviewed = self.certificates.iter().find_map(|hosts| {
             let current = record(hosts).current.as_ref()?;
-            let is_recent =
-                |(serial, at): &(String, Instant)| *serial == current.serial && Instant::now() < *at;
+            let is_recent = |(serial, at): &(String, Instant)| {
+                *serial == current.serial && Instant::now() < *at
+            };
             (!self.reviews.get(hosts).is_some_and(is_recent)).then_some((hosts, current))
         });
         if let Some((hosts, current)) = unreviewed {
             let delay = review(attempt(hosts), current).await?;
             let delay = delay.min(REVIEW_INTERVAL_MAX).max(self.acme.retry_delay.0);
-            self.reviews.insert(hosts.clone(), (current.serial.clone(), Instant::now() + delay));
+            self.reviews.insert(
+                hosts.clone(),
+                (current.serial.clone(), Instant::now() + delay),
+            );
         }
         Ok(())
     }
 
     fn is_check_due(&self, state: &State, directory: &str) -> bool {
-        let mut limits = state.acme.certificates.values().filter_map(|it| it.rate_limits.get(directory));
-        self.checks.get(directory).is_none_or(|at| *at <= Instant::now())
+        let mut limits = state
+            .acme
+            .certificates
+            .values()
+            .filter_map(|it| it.rate_limits.get(directory));
+        self.checks
+            .get(directory)
+            .is_none_or(|at| *at <= Instant::now())
             && limits.all(|until| *until <= self.cluster.now())
     }
 }
@@ -120,7 +154,12 @@ async fn check(
     authority: &AuthoritySpec,
 ) -> Result<Duration, CommitRefusal> {
     let retry_delay = acme.retry_delay.0.saturating_mul(REVIEW_RETRY_FACTOR);
-    let checked = async { Authority::connect(cluster, acme, authority).await?.replace_exposed_key().await };
+    let checked = async {
+        Authority::connect(cluster, acme, authority)
+            .await?
+            .replace_exposed_key()
+            .await
+    };
     let (error, delay) = match checked.await {
         Ok(()) => (None, REVIEW_INTERVAL_MAX),
         Err(OrderError::Superseded(refusal)) => return Err(refusal),
@@ -128,9 +167,18 @@ async fn check(
         Err(error) => (Some(error.to_string()), retry_delay),
     };
     if let Some(error) = &error {
-        tracing::warn!(authority = authority.directory, error, "certificate authority is unusable");
+        tracing::warn!(
+            authority = authority.directory,
+            error,
+            "certificate authority is unusable"
+        );
     }
-    record_authority_error(cluster, &authority.directory, error.as_deref().map(stored_error)).await?;
+    record_authority_error(
+        cluster,
+        &authority.directory,
+        error.as_deref().map(stored_error),
+    )
+    .await?;
     Ok(delay)
 }
 
@@ -140,9 +188,17 @@ async fn record_authority_error(
     error: Option<String>,
 ) -> Result<(), CommitRefusal> {
     let state = cluster.state();
-    if state.format >= Format::FOUNDING && state.acme.authority_errors.get(authority) != error.as_ref() {
+    if state.format >= Format::FOUNDING
+        && state.acme.authority_errors.get(authority) != error.as_ref()
+    {
         let (issuer, authority) = (cluster.me(), authority.to_owned());
-        cluster.commit(AcmeCommand::SetAuthorityError { issuer, authority, error }).await?;
+        cluster
+            .commit(AcmeCommand::SetAuthorityError {
+                issuer,
+                authority,
+                error,
+            })
+            .await?;
     }
     Ok(())
 }
@@ -160,13 +216,20 @@ async fn record_failure(
         OrderError::Local(_) => node = Some(cluster.me()),
         OrderError::Temporary(_) => {}
         OrderError::RateLimited(_, pause) => {
-            attempt.record.rate_limits.insert(authority.to_owned(), cluster.now().plus(pause));
+            attempt
+                .record
+                .rate_limits
+                .insert(authority.to_owned(), cluster.now().plus(pause));
         }
         OrderError::Rejected(_) => attempt.end_order().await,
         OrderError::AccountRejected(_) => {
             let authority = authority.to_owned();
             cluster
-                .commit(AcmeCommand::SetAccount { issuer: cluster.me(), authority, account: None })
+                .commit(AcmeCommand::SetAccount {
+                    issuer: cluster.me(),
+                    authority,
+                    account: None,
+                })
                 .await?;
             attempt.end_order().await;
             if had_account && attempt.record.failure.is_none() {
@@ -175,22 +238,41 @@ async fn record_failure(
             }
         }
     }
-    attempt.record.fail(attempt.acme, &text, node, cluster.now());
+    attempt
+        .record
+        .fail(attempt.acme, &text, node, cluster.now());
     attempt.commit().await
 }
 
 /// Checks that a certificate's key still exists, and follows the authority's renewal window. Returns the delay
 /// until the next review.
-async fn review(mut attempt: Attempt<'_>, current: &IssuedCertificate) -> Result<Duration, CommitRefusal> {
+async fn review(
+    mut attempt: Attempt<'_>,
+    current: &IssuedCertificate,
+) -> Result<Duration, CommitRefusal> {
     let (cluster, acme) = (attempt.cluster, attempt.acme);
-    let is_key_lost = cluster.find_key(&current.key, acme.retry_delay.0).await.is_none();
+    let is_key_lost = cluster
+        .find_key(&current.key, acme.retry_delay.0)
+        .await
+        .is_none();
     if std::mem::replace(&mut attempt.record.is_key_lost, is_key_lost) != is_key_lost {
         attempt.commit().await?;
     }
     let authorities = acme.authorities();
-    let own = authorities.iter().find(|authority| current.authority.as_ref() == Some(&authority.directory));
-    let Some(own) = own.filter(|_| !is_key_lost) else { return Ok(REVIEW_INTERVAL_MAX) };
-    match async { Authority::connect(cluster, acme, own).await?.renewal_window(current).await }.await {
+    let own = authorities
+        .iter()
+        .find(|authority| current.authority.as_ref() == Some(&authority.directory));
+    let Some(own) = own.filter(|_| !is_key_lost) else {
+        return Ok(REVIEW_INTERVAL_MAX);
+    };
+    match async {
+        Authority::connect(cluster, acme, own)
+            .await?
+            .renewal_window(current)
+            .await
+    }
+    .await
+    {
         Ok(Some((window, delay))) => {
             let before = attempt.record.window;
             attempt.record.follow_window(window, fastrand::u64(..));

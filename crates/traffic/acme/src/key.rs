@@ -25,10 +25,17 @@ impl PrivateKey {
         let pair = match kind {
             KeyType::P256 => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
             KeyType::P384 => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
-            KeyType::Rsa2048 => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_2048),
-            KeyType::Rsa4096 => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_4096),
+            KeyType::Rsa2048 => {
+                KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_2048)
+            }
+            KeyType::Rsa4096 => {
+                KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_4096)
+            }
         };
-        Self::from_pem(pair.map_err(|error| format!("no key could be generated: {error}"))?.serialize_pem())
+        Self::from_pem(
+            pair.map_err(|error| format!("no key could be generated: {error}"))?
+                .serialize_pem(),
+        )
     }
 
     /// Parses a key in PKCS#8, SEC1 or PKCS#1. The error never quotes the text.
@@ -36,7 +43,10 @@ impl PrivateKey {
         if pem.len() > PEM_BYTES_MAX {
             return Err(format!("it has more than {PEM_BYTES_MAX} bytes"));
         }
-        Ok(Self { id: key_id(&key_pair(&pem)?.subject_public_key_info()), pem })
+        Ok(Self {
+            id: key_id(&key_pair(&pem)?.subject_public_key_info()),
+            pem,
+        })
     }
 
     pub const fn id(&self) -> &KeyId {
@@ -54,9 +64,12 @@ impl PrivateKey {
 
     /// Returns a certificate signing request in DER.
     pub(crate) fn signing_request(&self, hosts: &HostNames) -> Result<Vec<u8>, String> {
-        let mut params = CertificateParams::new(hosts.to_vec()).map_err(|error| error.to_string())?;
+        let mut params =
+            CertificateParams::new(hosts.to_vec()).map_err(|error| error.to_string())?;
         params.distinguished_name = DistinguishedName::new();
-        let request = params.serialize_request(&key_pair(&self.pem)?).map_err(|error| error.to_string())?;
+        let request = params
+            .serialize_request(&key_pair(&self.pem)?)
+            .map_err(|error| error.to_string())?;
         Ok(request.der().to_vec())
     }
 }
@@ -68,7 +81,8 @@ impl fmt::Debug for PrivateKey {
 }
 
 fn der(pem: &str) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| key_problem(pem.as_bytes(), &error))
+    PrivateKeyDer::from_pem_slice(pem.as_bytes())
+        .map_err(|error| key_problem(pem.as_bytes(), &error))
 }
 
 fn key_pair(pem: &str) -> Result<KeyPair, String> {

@@ -21,7 +21,9 @@ pub struct KeyStore {
 impl KeyStore {
     /// Opens the store in a node's data directory. The first key creates its directory.
     pub fn new(data: &Path) -> Self {
-        Self { directory: data.join("keys") }
+        Self {
+            directory: data.join("keys"),
+        }
     }
 
     pub fn directory(&self) -> &Path {
@@ -34,20 +36,32 @@ impl KeyStore {
             if self.ids().len() >= KEYS_MAX {
                 return Err(io::Error::other(format!("it already has {KEYS_MAX} keys")));
             }
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.directory)?;
             let mut file = tempfile::NamedTempFile::new_in(&self.directory)?;
             file.write_all(key.expose().as_bytes())?;
             file.as_file().sync_all()?;
             file.persist(self.path(key.id()))?;
-            self.directory.ancestors().take(2).try_for_each(|directory| File::open(directory)?.sync_all())
+            self.directory
+                .ancestors()
+                .take(2)
+                .try_for_each(|directory| File::open(directory)?.sync_all())
         };
-        write().map_err(|error| format!("a key cannot be stored in {}: {error}", self.directory.display()))
+        write().map_err(|error| {
+            format!(
+                "a key cannot be stored in {}: {error}",
+                self.directory.display()
+            )
+        })
     }
 
     /// Returns a key. A damaged file counts as missing, so that another node's copy replaces it.
     pub fn get(&self, id: &KeyId) -> Option<PrivateKey> {
         PrivateKey::from_pem(
-            twinsite_diagnostics::read_text(&self.path(id), twinsite_diagnostics::PEM_BYTES_MAX).ok()?,
+            twinsite_diagnostics::read_text(&self.path(id), twinsite_diagnostics::PEM_BYTES_MAX)
+                .ok()?,
         )
         .ok()
         .filter(|key| key.id() == id)
@@ -55,15 +69,22 @@ impl KeyStore {
 
     /// Returns the identifiers of all key files.
     pub fn ids(&self) -> BTreeSet<KeyId> {
-        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&self.directory)
+            .into_iter()
+            .flatten()
+            .flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter_map(|name| name.strip_suffix(".pem")?.to_owned().try_into().ok()).collect()
+        names
+            .filter_map(|name| name.strip_suffix(".pem")?.to_owned().try_into().ok())
+            .collect()
     }
 
     /// Removes the keys that are not in use and older than `age_min`. A new key arrives before its record.
     pub fn remove_unused(&self, used: &BTreeSet<&KeyId>, age_min: Duration) {
         for id in self.ids().iter().filter(|id| !used.contains(id)) {
-            let age = fs::metadata(self.path(id)).ok().and_then(|file| file.modified().ok()?.elapsed().ok());
+            let age = fs::metadata(self.path(id))
+                .ok()
+                .and_then(|file| file.modified().ok()?.elapsed().ok());
             if age.is_some_and(|age| age >= age_min)
                 && let Err(error) = fs::remove_file(self.path(id))
             {
@@ -87,13 +108,17 @@ mod tests {
     fn keys_are_private_verified_and_removed_only_when_unused_and_old() {
         let data = tempfile::tempdir().unwrap();
         let store = KeyStore::new(data.path());
-        let [used, unused] = [KeyType::P256, KeyType::P384].map(|kind| PrivateKey::generate(kind).unwrap());
+        let [used, unused] =
+            [KeyType::P256, KeyType::P384].map(|kind| PrivateKey::generate(kind).unwrap());
         for key in [&used, &unused] {
             store.put(key).unwrap();
             assert_eq!(store.get(key.id()).unwrap().expose(), key.expose());
         }
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(store.directory()), mode(&store.path(used.id()))), (0o700, 0o600));
+        assert_eq!(
+            (mode(store.directory()), mode(&store.path(used.id()))),
+            (0o700, 0o600)
+        );
         assert!(!format!("{used:?}").contains("PRIVATE"));
 
         store.remove_unused(&[used.id()].into(), Duration::from_hours(1));

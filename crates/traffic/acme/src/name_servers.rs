@@ -52,13 +52,22 @@ impl NameServers {
     /// Uses the resolvers in `/etc/resolv.conf`.
     pub(crate) async fn of_this_host() -> Self {
         Self::new(
-            resolvers(&tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default()),
+            resolvers(
+                &tokio::fs::read_to_string("/etc/resolv.conf")
+                    .await
+                    .unwrap_or_default(),
+            ),
             DNS_PORT,
         )
     }
 
     fn new(resolvers: Vec<SocketAddr>, port: u16) -> Self {
-        Self { resolvers, port, zones: BTreeMap::new(), unreachable: BTreeSet::new() }
+        Self {
+            resolvers,
+            port,
+            zones: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
+        }
     }
 
     /// Returns when no name server is known to lack a record, or after `limit`.
@@ -89,7 +98,8 @@ impl NameServers {
             match response.alias {
                 None if response.values.contains(&record.value) => {}
                 Some(alias)
-                    if delivered.contains(&alias) || self.has_value(alias.clone(), &record.value).await =>
+                    if delivered.contains(&alias)
+                        || self.has_value(alias.clone(), &record.value).await =>
                 {
                     delivered.insert(alias);
                 }
@@ -104,7 +114,8 @@ impl NameServers {
         for _ in 0..ALIASES_MAX {
             let responses = self.txt_responses(&name).await;
             let Some(alias) = responses.iter().find_map(|(_, it)| it.alias.clone()) else {
-                return !responses.is_empty() && responses.iter().all(|(_, it)| it.values.contains(value));
+                return !responses.is_empty()
+                    && responses.iter().all(|(_, it)| it.values.contains(value));
             };
             name = alias;
         }
@@ -122,7 +133,10 @@ impl NameServers {
     /// Returns the name servers of the innermost zone that contains a name.
     async fn servers_of(&mut self, name: &str) -> Vec<SocketAddr> {
         let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
-        for domain in std::iter::once(name).chain(parents).filter(|domain| domain.contains('.')) {
+        for domain in std::iter::once(name)
+            .chain(parents)
+            .filter(|domain| domain.contains('.'))
+        {
             if !self.zones.contains_key(domain) {
                 let servers = self.look_up_zone(domain).await;
                 self.zones.insert(domain.to_owned(), servers);
@@ -135,12 +149,24 @@ impl NameServers {
     }
 
     async fn look_up_zone(&mut self, domain: &str) -> Vec<SocketAddr> {
-        let responses = self.query_all(&self.resolvers.clone(), domain, TYPE::NS).await;
-        let hosts =
-            responses.into_iter().map(|(_, response)| response.values).find(|hosts| !hosts.is_empty());
-        let lookups =
-            hosts.into_iter().flatten().take(SERVERS_MAX).map(|host| lookup_host((host, self.port)));
-        join_all(lookups).await.into_iter().flatten().flatten().collect()
+        let responses = self
+            .query_all(&self.resolvers.clone(), domain, TYPE::NS)
+            .await;
+        let hosts = responses
+            .into_iter()
+            .map(|(_, response)| response.values)
+            .find(|hosts| !hosts.is_empty());
+        let lookups = hosts
+            .into_iter()
+            .flatten()
+            .take(SERVERS_MAX)
+            .map(|host| lookup_host((host, self.port)));
+        join_all(lookups)
+            .await
+            .into_iter()
+            .flatten()
+            .flatten()
+            .collect()
     }
 
     /// Asks all reachable servers in parallel, and returns their responses in the same order.
@@ -150,18 +176,33 @@ impl NameServers {
         name: &str,
         kind: TYPE,
     ) -> Vec<(SocketAddr, DnsResponse)> {
-        let reachable = servers.iter().copied().filter(|server| !self.unreachable.contains(server));
-        let results = join_all(reachable.map(async |server| (server, query(server, name, kind).await))).await;
-        self.unreachable
-            .extend(results.iter().filter(|(_, result)| result.is_none()).map(|(server, _)| *server));
-        results.into_iter().filter_map(|(server, result)| Some((server, result?))).collect()
+        let reachable = servers
+            .iter()
+            .copied()
+            .filter(|server| !self.unreachable.contains(server));
+        let results =
+            join_all(reachable.map(async |server| (server, query(server, name, kind).await))).await;
+        self.unreachable.extend(
+            results
+                .iter()
+                .filter(|(_, result)| result.is_none())
+                .map(|(server, _)| *server),
+        );
+        results
+            .into_iter()
+            .filter_map(|(server, result)| Some((server, result?)))
+            .collect()
     }
 }
 
 /// Reads the resolvers from the text of `resolv.conf`.
 fn resolvers(text: &str) -> Vec<SocketAddr> {
-    let words = text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
-    words.filter_map(|word| Some(SocketAddr::new(word.parse().ok()?, DNS_PORT))).collect()
+    let words = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
+    words
+        .filter_map(|word| Some(SocketAddr::new(word.parse().ok()?, DNS_PORT)))
+        .collect()
 }
 
 /// Asks one server; `None` if it does not respond.
@@ -171,10 +212,18 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse
     if kind == TYPE::NS {
         request.set_flags(PacketFlag::RECURSION_DESIRED);
     }
-    request.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
+    request.questions.push(Question::new(
+        Name::new_unchecked(name),
+        kind.into(),
+        CLASS::IN.into(),
+        false,
+    ));
     let (id, request) = (request.id(), request.build_bytes_vec().ok()?);
-    let any: IpAddr =
-        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if server.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).await.ok()?;
     socket.connect(server).await.ok()?;
     let mut buffer = [0; RESPONSE_BYTES_MAX];
@@ -188,12 +237,18 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse
 }
 
 fn parse(bytes: &[u8], id: u16, name: &str) -> Option<DnsResponse> {
-    let packet = Packet::parse(bytes).ok().filter(|packet| packet.id() == id)?;
+    let packet = Packet::parse(bytes)
+        .ok()
+        .filter(|packet| packet.id() == id)?;
     let is_complete = packet.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
         && !packet.has_flags(PacketFlag::TRUNCATION)
         && matches!(packet.rcode(), RCODE::NoError | RCODE::NameError);
     let (mut values, mut alias) = (Vec::new(), None);
-    for answer in packet.answers.into_iter().filter(|it| it.name.to_string().eq_ignore_ascii_case(name)) {
+    for answer in packet
+        .answers
+        .into_iter()
+        .filter(|it| it.name.to_string().eq_ignore_ascii_case(name))
+    {
         match answer.rdata {
             RData::TXT(text) => values.extend(String::try_from(text).ok()),
             RData::NS(server) => values.push(server.0.to_string()),
@@ -201,7 +256,11 @@ fn parse(bytes: &[u8], id: u16, name: &str) -> Option<DnsResponse> {
             _ => {}
         }
     }
-    Some(DnsResponse { values, is_complete, alias })
+    Some(DnsResponse {
+        values,
+        is_complete,
+        alias,
+    })
 }
 
 #[cfg(test)]

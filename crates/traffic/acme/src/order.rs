@@ -39,8 +39,19 @@ pub(crate) struct Attempt<'a> {
 impl Attempt<'_> {
     /// Commits the record.
     pub(crate) async fn commit(&mut self) -> Result<(), CommitRefusal> {
-        let (issuer, hosts, record) = (self.cluster.me(), self.hosts.clone(), Arc::new(self.record.clone()));
-        self.record.revision = self.cluster.commit(AcmeCommand::Update { issuer, hosts, record }).await?;
+        let (issuer, hosts, record) = (
+            self.cluster.me(),
+            self.hosts.clone(),
+            Arc::new(self.record.clone()),
+        );
+        self.record.revision = self
+            .cluster
+            .commit(AcmeCommand::Update {
+                issuer,
+                hosts,
+                record,
+            })
+            .await?;
         Ok(())
     }
 
@@ -54,29 +65,50 @@ impl Attempt<'_> {
             (order, key) = self.open(&authority).await?;
         }
         if order.state().status == OrderStatus::Pending {
-            self.validate(&authority, &mut order, &plan.challenges).await?;
+            self.validate(&authority, &mut order, &plan.challenges)
+                .await?;
         }
         if order.state().status == OrderStatus::Ready {
             let request = key.signing_request(self.hosts).map_err(OrderError::Local)?;
-            order.finalize_csr(&request).await.map_err(|error| authority.error(&error))?;
+            order
+                .finalize_csr(&request)
+                .await
+                .map_err(|error| authority.error(&error))?;
         }
-        self.poll_while(OrderStatus::Processing, &authority, &mut order).await?;
+        self.poll_while(OrderStatus::Processing, &authority, &mut order)
+            .await?;
         if order.state().status != OrderStatus::Valid {
             return Err(self.failure(&authority, &mut order).await);
         }
-        let chain = order.certificate().await.map_err(|error| authority.error(&error))?.unwrap_or_default();
-        let unusable =
-            |why: String| OrderError::Rejected(format!("the issued certificate is unusable: {why}"));
-        let (names, mut certificate) = read_chain(&chain, &key, self.cluster.now()).map_err(unusable)?;
+        let chain = order
+            .certificate()
+            .await
+            .map_err(|error| authority.error(&error))?
+            .unwrap_or_default();
+        let unusable = |why: String| {
+            OrderError::Rejected(format!("the issued certificate is unusable: {why}"))
+        };
+        let (names, mut certificate) =
+            read_chain(&chain, &key, self.cluster.now()).map_err(unusable)?;
         if !names.covers_all(self.hosts) {
             return Err(unusable(format!("it names only `{names}`")));
         }
-        sleep(certificate.begins.since(self.cluster.now()).min(CLOCK_SKEW_MAX)).await;
+        sleep(
+            certificate
+                .begins
+                .since(self.cluster.now())
+                .min(CLOCK_SKEW_MAX),
+        )
+        .await;
         // Nodes that were down when the order began get the key before they must present the certificate.
-        self.cluster.share_key(&key).await.map_err(OrderError::Local)?;
+        self.cluster
+            .share_key(&key)
+            .await
+            .map_err(OrderError::Local)?;
         self.end_order().await;
         certificate.authority = Some(plan.authority.directory.clone());
-        self.record.install(certificate, self.cluster.now(), fastrand::u64(..));
+        self.record
+            .install(certificate, self.cluster.now(), fastrand::u64(..));
         Ok(self.commit().await?)
     }
 
@@ -89,7 +121,11 @@ impl Attempt<'_> {
             .clone()
             .filter(|order| order.authority == *directory && !authority.is_new_account);
         let known_key = match &begun {
-            Some(order) => self.cluster.find_key(&order.key, self.acme.retry_delay.0).await,
+            Some(order) => {
+                self.cluster
+                    .find_key(&order.key, self.acme.retry_delay.0)
+                    .await
+            }
             None => None,
         };
         let key = match known_key {
@@ -97,7 +133,10 @@ impl Attempt<'_> {
             None => self.new_key().await?,
         };
         let mut record = match begun.clone() {
-            Some(order) => AcmeOrder { key: key.id().clone(), ..order },
+            Some(order) => AcmeOrder {
+                key: key.id().clone(),
+                ..order
+            },
             None => {
                 self.end_order().await;
                 AcmeOrder {
@@ -116,7 +155,11 @@ impl Attempt<'_> {
             {
                 order
             }
-            None => authority.new_order(self.hosts, self.record.current.as_ref()).await?,
+            None => {
+                authority
+                    .new_order(self.hosts, self.record.current.as_ref())
+                    .await?
+            }
         };
         record.url = Some(order.url().to_owned());
         self.save(&record).await?;
@@ -125,15 +168,26 @@ impl Attempt<'_> {
 
     /// Whether an operator has requested a renewal while the authority still validates an earlier attempt. The
     /// authority may not try again for a day, so only a new order tests the operator's repair.
-    async fn is_overruled(&self, authority: &Authority<'_>, order: &mut Order) -> Result<bool, OrderError> {
+    async fn is_overruled(
+        &self,
+        authority: &Authority<'_>,
+        order: &mut Order,
+    ) -> Result<bool, OrderError> {
         let is_new_request = self.record.is_requested && self.record.failure.is_none();
-        if !is_new_request || self.challenges().is_empty() || order.state().status != OrderStatus::Pending {
+        if !is_new_request
+            || self.challenges().is_empty()
+            || order.state().status != OrderStatus::Pending
+        {
             return Ok(false);
         }
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let authorization = authorization.map_err(|error| authority.error(&error))?;
-            if authorization.challenges.iter().any(|it| it.status == ChallengeStatus::Processing) {
+            if authorization
+                .challenges
+                .iter()
+                .any(|it| it.status == ChallengeStatus::Processing)
+            {
                 return Ok(true);
             }
         }
@@ -151,13 +205,21 @@ impl Attempt<'_> {
     async fn new_key(&self) -> Result<PrivateKey, OrderError> {
         let kind = self.acme.key_type;
         let key = tokio::task::spawn_blocking(move || PrivateKey::generate(kind)).await;
-        let key = key.unwrap_or_else(|error| Err(error.to_string())).map_err(OrderError::Local)?;
-        self.cluster.share_key(&key).await.map_err(OrderError::Local)?;
+        let key = key
+            .unwrap_or_else(|error| Err(error.to_string()))
+            .map_err(OrderError::Local)?;
+        self.cluster
+            .share_key(&key)
+            .await
+            .map_err(OrderError::Local)?;
         Ok(key)
     }
 
     fn challenges(&self) -> &[ChallengeResponse] {
-        self.record.order.as_ref().map_or(&[], |order| &order.challenges)
+        self.record
+            .order
+            .as_ref()
+            .map_or(&[], |order| &order.challenges)
     }
 
     /// Publishes the responses, triggers their validation, and waits for its result.
@@ -167,43 +229,73 @@ impl Attempt<'_> {
         order: &mut Order,
         kinds: &[ChallengeKind],
     ) -> Result<(), OrderError> {
-        if let Some(mut record) = self.record.order.clone().filter(|record| record.challenges.is_empty()) {
+        if let Some(mut record) = self
+            .record
+            .order
+            .clone()
+            .filter(|record| record.challenges.is_empty())
+        {
             record.challenges = responses(authority, order, kinds).await?;
             self.save(&record).await?;
         }
         let records = self.txt_records();
         if let Some(provider) = self.acme.dns.filter(|_| !records.is_empty()) {
-            let change = TxtChange { records: records.clone(), adds: true };
-            self.cluster.change_txt(provider, change).await.map_err(OrderError::Local)?;
+            let change = TxtChange {
+                records: records.clone(),
+                adds: true,
+            };
+            self.cluster
+                .change_txt(provider, change)
+                .await
+                .map_err(OrderError::Local)?;
             sleep(self.acme.dns_delay.0).await;
-            NameServers::of_this_host().await.wait_for(&records, PROPAGATION_TIMEOUT).await;
+            NameServers::of_this_host()
+                .await
+                .wait_for(&records, PROPAGATION_TIMEOUT)
+                .await;
         }
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(|error| authority.error(&error))?;
-            let is_own =
-                |own: &&ChallengeResponse| authorization.challenges.iter().any(|it| it.token == own.token);
+            let is_own = |own: &&ChallengeResponse| {
+                authorization
+                    .challenges
+                    .iter()
+                    .any(|it| it.token == own.token)
+            };
             let own = self
                 .challenges()
                 .iter()
                 .find(is_own)
                 .filter(|_| authorization.status == AuthorizationStatus::Pending);
-            let Some(kind) = own.map(|own| own.kind) else { continue };
-            let Some(mut challenge) = authorization.challenge(challenge_type(kind)) else { continue };
+            let Some(kind) = own.map(|own| own.kind) else {
+                continue;
+            };
+            let Some(mut challenge) = authorization.challenge(challenge_type(kind)) else {
+                continue;
+            };
             if challenge.status != ChallengeStatus::Pending {
                 continue;
             }
             // The authority validates only once, so a request during a failover would fail the whole order.
             if kind != ChallengeKind::Dns {
-                self.cluster.await_owners(self.record.revision).await.map_err(OrderError::Temporary)?;
+                self.cluster
+                    .await_owners(self.record.revision)
+                    .await
+                    .map_err(OrderError::Temporary)?;
             }
-            match challenge.set_ready().await.map_err(|error| authority.error(&error)) {
+            match challenge
+                .set_ready()
+                .await
+                .map_err(|error| authority.error(&error))
+            {
                 // A former issuer may have triggered the challenge meanwhile. The order's status has the result.
                 Ok(()) | Err(OrderError::Rejected(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        self.poll_while(OrderStatus::Pending, authority, order).await
+        self.poll_while(OrderStatus::Pending, authority, order)
+            .await
     }
 
     /// Polls an order until it leaves a status, or for [`POLL_TIMEOUT`].
@@ -218,21 +310,35 @@ impl Attempt<'_> {
         while order.state().status == status && Instant::now() < deadline {
             sleep(interval.max(hint)).await;
             interval = longest.min(2 * interval);
-            let current = self.cluster.state().acme.certificates.get(self.hosts).map(|it| it.revision);
+            let current = self
+                .cluster
+                .state()
+                .acme
+                .certificates
+                .get(self.hosts)
+                .map(|it| it.revision);
             if current != Some(self.record.revision) {
                 return Err(CommitRefusal("the record changed during the order".to_owned()).into());
             }
-            order.refresh().await.map_err(|error| authority.error(&error))?;
+            order
+                .refresh()
+                .await
+                .map_err(|error| authority.error(&error))?;
             // In a successful response, `Retry-After` is an estimate and no rate limit. ZeroSSL names a whole day.
-            hint = authority.retry_after().unwrap_or_default().min(POLL_TIMEOUT / 3);
+            hint = authority
+                .retry_after()
+                .unwrap_or_default()
+                .min(POLL_TIMEOUT / 3);
         }
         Ok(())
     }
 
     /// Explains an order that has not become valid, with the authority's words and a remedy.
     async fn failure(&self, authority: &Authority<'_>, order: &mut Order) -> OrderError {
-        let (status, general) =
-            (order.state().status, order.state().error.as_ref().map(describe_with_remedy));
+        let (status, general) = (
+            order.state().status,
+            order.state().error.as_ref().map(describe_with_remedy),
+        );
         if let Some(error) = self.challenge_error(order).await {
             // Some authorities keep a failed challenge open and retry it. The next attempt needs a new one.
             if status == OrderStatus::Pending {
@@ -245,7 +351,10 @@ impl Attempt<'_> {
                 general.as_deref().unwrap_or("it has expired")
             ))
         } else {
-            OrderError::Temporary(format!("{} is still working on the order", authority.spec.directory))
+            OrderError::Temporary(format!(
+                "{} is still working on the order",
+                authority.spec.directory
+            ))
         }
     }
 
@@ -255,12 +364,22 @@ impl Attempt<'_> {
         loop {
             let mut authorization = authorizations.next().await?.ok()?;
             let state = authorization.refresh().await.ok()?;
-            let failed = state.challenges.iter().find_map(|it| Some((&it.r#type, it.error.as_ref()?)));
-            if let Some((kind, problem)) = failed.filter(|_| state.status != AuthorizationStatus::Valid) {
+            let failed = state
+                .challenges
+                .iter()
+                .find_map(|it| Some((&it.r#type, it.error.as_ref()?)));
+            if let Some((kind, problem)) =
+                failed.filter(|_| state.status != AuthorizationStatus::Valid)
+            {
                 let cluster = self.cluster.state();
                 let ips = cluster.spec.iter().flat_map(|spec| &spec.floating_ips);
                 let addresses: Vec<_> = ips.map(|ip| ip.address).collect();
-                return Some(failed_validation(&state.identifier().to_string(), kind, problem, &addresses));
+                return Some(failed_validation(
+                    &state.identifier().to_string(),
+                    kind,
+                    problem,
+                    &addresses,
+                ));
             }
         }
     }
@@ -268,7 +387,8 @@ impl Attempt<'_> {
     fn txt_records(&self) -> Vec<TxtRecord> {
         let record = |challenge: &ChallengeResponse| TxtRecord {
             name: format!("_acme-challenge.{}", challenge.host),
-            value: BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, challenge.key_authorization.as_bytes())),
+            value: BASE64_URL_SAFE_NO_PAD
+                .encode(digest(&SHA256, challenge.key_authorization.as_bytes())),
         };
         self.challenges()
             .iter()
@@ -281,7 +401,16 @@ impl Attempt<'_> {
     pub(crate) async fn end_order(&mut self) {
         let records = self.txt_records();
         if let Some(provider) = self.acme.dns.filter(|_| !records.is_empty())
-            && let Err(error) = self.cluster.change_txt(provider, TxtChange { records, adds: false }).await
+            && let Err(error) = self
+                .cluster
+                .change_txt(
+                    provider,
+                    TxtChange {
+                        records,
+                        adds: false,
+                    },
+                )
+                .await
         {
             tracing::warn!(hosts = %self.hosts, error, "challenge record could not be removed");
         }
@@ -309,9 +438,16 @@ async fn responses(
         if authorization.status != AuthorizationStatus::Pending {
             continue;
         }
-        let host = authorization.identifier().identifier.authorized(false).to_string();
+        let host = authorization
+            .identifier()
+            .identifier
+            .authorized(false)
+            .to_string();
         let is_offered = |kind: &ChallengeKind| {
-            authorization.challenges.iter().any(|it| it.r#type == challenge_type(*kind))
+            authorization
+                .challenges
+                .iter()
+                .any(|it| it.r#type == challenge_type(*kind))
         };
         let kind = kinds.iter().copied().find(is_offered);
         let Some((kind, challenge)) =
@@ -322,9 +458,16 @@ async fn responses(
             );
             return Err(OrderError::Rejected(why));
         };
-        let (token, key_authorization) =
-            (challenge.token.clone(), challenge.key_authorization().as_str().to_owned());
-        responses.push(ChallengeResponse { kind, host, token, key_authorization });
+        let (token, key_authorization) = (
+            challenge.token.clone(),
+            challenge.key_authorization().as_str().to_owned(),
+        );
+        responses.push(ChallengeResponse {
+            kind,
+            host,
+            token,
+            key_authorization,
+        });
     }
     Ok(responses)
 }

@@ -46,17 +46,33 @@ impl IssuerTest {
         let text = text.replace("FOLDER", folder.path().to_str().unwrap());
         let spec = twinsite_model::spec::from_toml(&text).unwrap();
         let cluster = Arc::new(MemoryCluster::new(spec.clone(), format));
-        let issuer =
-            CertificateIssuer::new(cluster.clone(), spec.acme.clone().unwrap(), spec.acme_certificates());
-        Self { authority, cluster, issuer, folder }
+        let issuer = CertificateIssuer::new(
+            cluster.clone(),
+            spec.acme.clone().unwrap(),
+            spec.acme_certificates(),
+        );
+        Self {
+            authority,
+            cluster,
+            issuer,
+            folder,
+        }
     }
 
     fn record(&self) -> ManagedCertificate {
-        self.cluster.state().managed_certificate(&HostNames::new([HOST]))
+        self.cluster
+            .state()
+            .managed_certificate(&HostNames::new([HOST]))
     }
 
     fn authority_error(&self) -> String {
-        self.cluster.state().acme.authority_errors.values().cloned().collect()
+        self.cluster
+            .state()
+            .acme
+            .authority_errors
+            .values()
+            .cloned()
+            .collect()
     }
 
     async fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
@@ -72,7 +88,12 @@ impl IssuerTest {
 
     /// Runs until the certificate has this number of failures, and returns the last error.
     async fn fail(&mut self, count: u32) -> String {
-        self.run_until(|test| test.record().failure.is_some_and(|failure| failure.count == count)).await;
+        self.run_until(|test| {
+            test.record()
+                .failure
+                .is_some_and(|failure| failure.count == count)
+        })
+        .await;
         self.record().failure.unwrap().error
     }
 }
@@ -84,30 +105,60 @@ async fn an_unauthorized_order_discards_only_a_closed_account() {
         (problem(500, "serverInternal", "try later"), 1),
         (problem(405, "malformed", "accounts cannot be read"), 1),
         ((200, json!({ "status": "revoked" })), 2),
-        (problem(403, "unauthorized", "the account is deactivated"), 2),
+        (
+            problem(403, "unauthorized", "the account is deactivated"),
+            2,
+        ),
     ] {
         let mut test = IssuerTest::start("", Format::NEWEST).await;
         let rejection = problem(403, "unauthorized", "this profile is not permitted");
-        test.authority.state().overrides =
-            vec![("/first/new-order", rejection), ("/first/account", account.clone())];
+        test.authority.state().overrides = vec![
+            ("/first/new-order", rejection),
+            ("/first/account", account.clone()),
+        ];
         assert!(test.fail(2).await.contains("this profile is not permitted"));
-        assert_eq!(test.authority.state().count("/first/new-account"), accounts, "{account:?}");
+        assert_eq!(
+            test.authority.state().count("/first/new-account"),
+            accounts,
+            "{account:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_withdrawal_replaces_the_account_key_and_a_failure_keeps_the_account() {
     let mut test = IssuerTest::start("", Format::NEWEST).await;
-    let account = |test: &IssuerTest| test.cluster.state().acme.accounts.values().next().cloned().unwrap();
-    let rejection = ("/first/new-order", problem(400, "rejectedIdentifier", "not this name"));
-    test.authority.state().overrides =
-        vec![rejection, ("/first/key-change", problem(500, "serverInternal", "no change now"))];
+    let account = |test: &IssuerTest| {
+        test.cluster
+            .state()
+            .acme
+            .accounts
+            .values()
+            .next()
+            .cloned()
+            .unwrap()
+    };
+    let rejection = (
+        "/first/new-order",
+        problem(400, "rejectedIdentifier", "not this name"),
+    );
+    test.authority.state().overrides = vec![
+        rejection,
+        (
+            "/first/key-change",
+            problem(500, "serverInternal", "no change now"),
+        ),
+    ];
     test.fail(1).await;
     let first = account(&test);
     test.cluster
-        .apply(Command::WithdrawCertificate { serial: "a1".parse().unwrap(), reason: String::new() })
+        .apply(Command::WithdrawCertificate {
+            serial: "a1".parse().unwrap(),
+            reason: String::new(),
+        })
         .unwrap();
-    test.run_until(|test| test.authority_error().contains("no change now")).await;
+    test.run_until(|test| test.authority_error().contains("no change now"))
+        .await;
     assert_eq!(account(&test).key, first.key);
 
     test.authority.state().overrides.pop();
@@ -119,10 +170,24 @@ async fn a_withdrawal_replaces_the_account_key_and_a_failure_keeps_the_account()
 #[tokio::test]
 async fn a_lost_account_is_replaced_before_the_first_failure() {
     let mut test = IssuerTest::start("", Format::NEWEST).await;
-    let acme = test.cluster.state().spec.as_ref().unwrap().acme.clone().unwrap();
-    assert!(Authority::connect(&*test.cluster, &acme, &acme.authorities()[0]).await.is_ok());
-    test.authority.state().overrides =
-        vec![("/first/new-order", problem(400, "accountDoesNotExist", "unknown"))];
+    let acme = test
+        .cluster
+        .state()
+        .spec
+        .as_ref()
+        .unwrap()
+        .acme
+        .clone()
+        .unwrap();
+    assert!(
+        Authority::connect(&*test.cluster, &acme, &acme.authorities()[0])
+            .await
+            .is_ok()
+    );
+    test.authority.state().overrides = vec![(
+        "/first/new-order",
+        problem(400, "accountDoesNotExist", "unknown"),
+    )];
     // This authority rejects the new account too, which must end the retries.
     test.fail(1).await;
     assert_eq!(test.authority.state().count("/first/new-account"), 2);
@@ -134,27 +199,50 @@ async fn the_fallback_gets_its_account_before_it_is_needed() {
     // With a valid certificate, no order contacts an authority.
     let certificate = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
     let key = crate::PrivateKey::from_pem(certificate.signing_key.serialize_pem()).unwrap();
-    let (hosts, certificate) = crate::read_chain(&certificate.cert.pem(), &key, test.cluster.now()).unwrap();
-    let certificate = twinsite_model::acme::IssuedCertificate { begins: test.cluster.now(), ..certificate };
+    let (hosts, certificate) =
+        crate::read_chain(&certificate.cert.pem(), &key, test.cluster.now()).unwrap();
+    let certificate = twinsite_model::acme::IssuedCertificate {
+        begins: test.cluster.now(),
+        ..certificate
+    };
     test.cluster.share_key(&key).await.unwrap();
-    test.cluster.commit(AcmeCommand::Import { hosts, certificate: Arc::new(certificate) }).await.unwrap();
+    test.cluster
+        .commit(AcmeCommand::Import {
+            hosts,
+            certificate: Arc::new(certificate),
+        })
+        .await
+        .unwrap();
 
-    test.run_until(|test| test.authority_error().contains("external_account.key_file")).await;
+    test.run_until(|test| test.authority_error().contains("external_account.key_file"))
+        .await;
     std::fs::write(test.folder.path().join("hmac"), "c2VjcmV0").unwrap();
     let expired = problem(403, "unauthorized", "the key has expired");
     test.authority.state().overrides = vec![("/second/new-account", expired)];
-    test.run_until(|test| test.authority_error().contains("the key has expired; if the key")).await;
+    test.run_until(|test| {
+        test.authority_error()
+            .contains("the key has expired; if the key")
+    })
+    .await;
     test.authority.state().overrides.clear();
-    test.run_until(|test| test.authority_error().is_empty()).await;
+    test.run_until(|test| test.authority_error().is_empty())
+        .await;
     assert_eq!(test.cluster.state().acme.accounts.len(), 2);
-    assert_eq!((test.record().failure, test.authority.state().count("/second/new-order")), (None, 0));
+    assert_eq!(
+        (
+            test.record().failure,
+            test.authority.state().count("/second/new-order")
+        ),
+        (None, 0)
+    );
 }
 
 #[tokio::test]
 async fn an_unusable_fallback_blocks_no_order_in_any_format() {
     for format in [Format::WEB, Format::NEWEST] {
         let mut test = IssuerTest::start(FALLBACK, format).await;
-        test.authority.state().overrides = vec![("/first/new-order", problem(403, "caa", "CAA forbids it"))];
+        test.authority.state().overrides =
+            vec![("/first/new-order", problem(403, "caa", "CAA forbids it"))];
         assert!(test.fail(1).await.contains("CAA records"));
         assert_eq!(test.authority_error().is_empty(), format == Format::WEB);
     }
@@ -169,11 +257,18 @@ async fn a_slow_validation_is_no_rate_limit_and_renew_replaces_its_order() {
     assert_eq!(test.authority.state().count("/first/new-order"), 1);
 
     let certificates = [HostNames::new([HOST])].into();
-    test.cluster.commit(AcmeCommand::Renew { certificates }).await.unwrap();
+    test.cluster
+        .commit(AcmeCommand::Renew { certificates })
+        .await
+        .unwrap();
     test.fail(2).await;
     let seen = test.authority.state();
     assert_eq!(
-        (seen.deactivations, seen.count("/first/new-order"), seen.count("/first/challenge")),
+        (
+            seen.deactivations,
+            seen.count("/first/new-order"),
+            seen.count("/first/challenge")
+        ),
         (1, 2, 2)
     );
 }
@@ -182,17 +277,32 @@ async fn a_slow_validation_is_no_rate_limit_and_renew_replaces_its_order() {
 async fn renew_interrupts_the_polling_of_an_earlier_attempt() {
     let mut test = IssuerTest::start("", Format::NEWEST).await;
     test.fail(1).await;
-    test.run_until(|test| test.record().failure.unwrap().retry_at <= test.cluster.now()).await;
+    test.run_until(|test| test.record().failure.unwrap().retry_at <= test.cluster.now())
+        .await;
     let certificates = [HostNames::new([HOST])].into();
-    let renew = async { test.cluster.commit(AcmeCommand::Renew { certificates }).await };
+    let renew = async {
+        test.cluster
+            .commit(AcmeCommand::Renew { certificates })
+            .await
+    };
     let (attempt, renewal) = tokio::join!(biased; test.issuer.step(), renew);
-    assert!(renewal.is_ok() && attempt.is_err_and(|refusal| refusal.0.contains("during the order")));
+    assert!(
+        renewal.is_ok() && attempt.is_err_and(|refusal| refusal.0.contains("during the order"))
+    );
 }
 
 #[tokio::test]
 async fn the_error_of_a_retried_challenge_is_shown_and_ends_the_order() {
     let mut test = IssuerTest::start("", Format::NEWEST).await;
-    test.authority.state().challenge_error = Some(problem(400, "connection", "Timeout during connect").1);
-    assert!(test.fail(1).await.contains("Timeout during connect; point its DNS records"));
-    assert_eq!((test.record().order, test.authority.state().deactivations), (None, 1));
+    test.authority.state().challenge_error =
+        Some(problem(400, "connection", "Timeout during connect").1);
+    assert!(
+        test.fail(1)
+            .await
+            .contains("Timeout during connect; point its DNS records")
+    );
+    assert_eq!(
+        (test.record().order, test.authority.state().deactivations),
+        (None, 1)
+    );
 }

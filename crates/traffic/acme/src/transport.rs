@@ -41,7 +41,10 @@ impl RawResponse {
         let delay = match value.parse() {
             Ok(seconds) => Duration::from_secs(seconds),
             Err(_) => {
-                let date = httpdate::parse_http_date(value).ok()?.duration_since(UNIX_EPOCH).ok()?;
+                let date = httpdate::parse_http_date(value)
+                    .ok()?
+                    .duration_since(UNIX_EPOCH)
+                    .ok()?;
                 WallTime(0).plus(date).since(now)
             }
         };
@@ -62,7 +65,11 @@ impl Transport {
     pub(crate) fn new(ca_file: Option<&Path>) -> Result<Self, String> {
         let mut tls = client_config(ca_file).map_err(|error| format!("acme.ca_file: {error}"))?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self { connector: Arc::new(Connector::persistent()), tls: Arc::new(tls), last: Arc::default() })
+        Ok(Self {
+            connector: Arc::new(Connector::persistent()),
+            tls: Arc::new(tls),
+            last: Arc::default(),
+        })
     }
 
     /// Returns the response to the last request; `None` if it got none.
@@ -76,21 +83,37 @@ impl Transport {
     ) -> Result<RawResponse, Box<dyn Error + Send + Sync>> {
         let (mut head, body) = request.into_parts();
         let url = std::mem::take(&mut head.uri);
-        let authority = url.authority().filter(|_| url.scheme_str() == Some("https"));
+        let authority = url
+            .authority()
+            .filter(|_| url.scheme_str() == Some("https"));
         let authority = authority.ok_or_else(|| format!("`{url}` is not an HTTPS URL"))?;
-        head.uri = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        head.headers.insert(header::HOST, authority.as_str().parse().map_err(|_| "invalid host")?);
+        head.uri = url
+            .path_and_query()
+            .cloned()
+            .map(Uri::from)
+            .unwrap_or_default();
+        head.headers.insert(
+            header::HOST,
+            authority.as_str().parse().map_err(|_| "invalid host")?,
+        );
         let agent = concat!("twinsite/", env!("CARGO_PKG_VERSION"), " instant-acme");
-        head.headers.insert(header::USER_AGENT, HeaderValue::from_static(agent));
+        head.headers
+            .insert(header::USER_AGENT, HeaderValue::from_static(agent));
         let Ok(body) = body.collect().await;
 
         let host = authority.host().trim_matches(['[', ']']);
-        let stream =
-            self.connector.connect_tcp(host, authority.port_u16().unwrap_or(443), REQUEST_TIMEOUT).await;
+        let stream = self
+            .connector
+            .connect_tcp(host, authority.port_u16().unwrap_or(443), REQUEST_TIMEOUT)
+            .await;
         let stream = start_tls(Box::new(stream?), host, Arc::clone(&self.tls)).await?;
         let request = Request::from_parts(head, Full::new(body.to_bytes()));
         let (head, body) = fetch(stream, request, BODY_BYTES_MAX).await?.into_parts();
-        Ok(RawResponse { status: head.status, headers: head.headers, body })
+        Ok(RawResponse {
+            status: head.status,
+            headers: head.headers,
+            body,
+        })
     }
 }
 
@@ -109,7 +132,10 @@ impl HttpClient for Transport {
             let raw = result.map_err(instant_acme::Error::Other)?;
             let (mut parts, ()) = Response::new(()).into_parts();
             (parts.status, parts.headers) = (raw.status, raw.headers);
-            Ok(BytesResponse { parts, body: Box::new(raw.body) })
+            Ok(BytesResponse {
+                parts,
+                body: Box::new(raw.body),
+            })
         })
     }
 }
@@ -122,10 +148,17 @@ mod tests {
     fn retry_after_is_seconds_or_a_date_and_is_limited() {
         let delay = |value: &str| {
             let headers = HeaderMap::from_iter([(header::RETRY_AFTER, value.parse().unwrap())]);
-            RawResponse { headers, ..RawResponse::default() }.retry_after(WallTime(60_000))
+            RawResponse {
+                headers,
+                ..RawResponse::default()
+            }
+            .retry_after(WallTime(60_000))
         };
         assert_eq!(delay("120"), Some(Duration::from_secs(120)));
-        assert_eq!(delay("Thu, 01 Jan 1970 00:01:30 GMT"), Some(Duration::from_secs(30)));
+        assert_eq!(
+            delay("Thu, 01 Jan 1970 00:01:30 GMT"),
+            Some(Duration::from_secs(30))
+        );
         assert_eq!(delay("18446744073709551615"), Some(RETRY_AFTER_MAX));
         assert_eq!(delay("soon"), None);
     }

@@ -33,11 +33,17 @@ pub struct StaleToken {
 }
 
 /// Returns the fields of the stored announcement that differ from the wanted one.
-pub fn compare(there: StoredAnnouncement, wanted: &Announcement) -> Result<AnnouncementDiff, StaleToken> {
+pub fn compare(
+    there: StoredAnnouncement,
+    wanted: &Announcement,
+) -> Result<AnnouncementDiff, StaleToken> {
     if let Some(written) = there.token.filter(|written| *written > wanted.token)
         && !DisabledRules::for_thread().has(DisabledRule::OlderAnnouncementReplaces)
     {
-        return Err(StaleToken { written, given: wanted.token });
+        return Err(StaleToken {
+            written,
+            given: wanted.token,
+        });
     }
     Ok(AnnouncementDiff {
         token: there.token != Some(wanted.token),
@@ -52,21 +58,48 @@ mod tests {
     #[test]
     fn writes_only_differences_and_rejects_older_tokens() {
         let address = |last| IpAddr::from([192, 0, 2, last]);
-        let wanted = Announcement { address: address(1), token: Token::new(1, 5) };
+        let wanted = Announcement {
+            address: address(1),
+            token: Token::new(1, 5),
+        };
         let of = |address, token| compare(StoredAnnouncement { address, token }, &wanted);
         let (older, newer) = (Token::new(1, 4), Token::new(2, 1));
-        assert_eq!(of(None, None), Ok(AnnouncementDiff { token: true, address: true }));
+        assert_eq!(
+            of(None, None),
+            Ok(AnnouncementDiff {
+                token: true,
+                address: true
+            })
+        );
         assert_eq!(
             of(Some(address(1)), Some(wanted.token)),
-            Ok(AnnouncementDiff { token: false, address: false })
+            Ok(AnnouncementDiff {
+                token: false,
+                address: false
+            })
         );
         assert_eq!(
             of(Some(address(2)), Some(wanted.token)),
-            Ok(AnnouncementDiff { token: false, address: true })
+            Ok(AnnouncementDiff {
+                token: false,
+                address: true
+            })
         );
-        assert_eq!(of(Some(address(1)), Some(older)), Ok(AnnouncementDiff { token: true, address: false }));
+        assert_eq!(
+            of(Some(address(1)), Some(older)),
+            Ok(AnnouncementDiff {
+                token: true,
+                address: false
+            })
+        );
         for there in [Some(address(1)), Some(address(2)), None] {
-            assert_eq!(of(there, Some(newer)), Err(StaleToken { written: newer, given: wanted.token }));
+            assert_eq!(
+                of(there, Some(newer)),
+                Err(StaleToken {
+                    written: newer,
+                    given: wanted.token
+                })
+            );
         }
     }
 }

@@ -51,7 +51,9 @@ pub fn decide(
         match floating.seen {
             ObservedLocation::Here => return Some(floating.address),
             // Announcing another address while this one is silent would change the announcement on every short outage.
-            ObservedLocation::Nowhere { expected_here: true } => return None,
+            ObservedLocation::Nowhere {
+                expected_here: true,
+            } => return None,
             ObservedLocation::Elsewhere | ObservedLocation::Nowhere { .. } => {}
         }
     }
@@ -71,11 +73,18 @@ mod tests {
     }
 
     fn seen(last: u8, seen: ObservedLocation) -> FloatingIpObservation {
-        FloatingIpObservation { address: address(last), seen }
+        FloatingIpObservation {
+            address: address(last),
+            seen,
+        }
     }
 
-    const SILENT: ObservedLocation = ObservedLocation::Nowhere { expected_here: false };
-    const SILENT_HERE: ObservedLocation = ObservedLocation::Nowhere { expected_here: true };
+    const SILENT: ObservedLocation = ObservedLocation::Nowhere {
+        expected_here: false,
+    };
+    const SILENT_HERE: ObservedLocation = ObservedLocation::Nowhere {
+        expected_here: true,
+    };
 
     #[test]
     fn site_mode_always_announces_the_site_address() {
@@ -88,7 +97,14 @@ mod tests {
         ] {
             assert_eq!(decide(AnnounceMode::Site, own, observed), own);
         }
-        assert_eq!(decide(AnnounceMode::Site, None, &[seen(10, ObservedLocation::Here)]), None);
+        assert_eq!(
+            decide(
+                AnnounceMode::Site,
+                None,
+                &[seen(10, ObservedLocation::Here)]
+            ),
+            None
+        );
     }
 
     #[test]
@@ -100,17 +116,43 @@ mod tests {
         assert_eq!(of(&[seen(10, SILENT)]), None, "silence allows no decision");
         assert_eq!(of(&[seen(10, SILENT_HERE)]), None);
         assert_eq!(of(&[]), None);
-        assert_eq!(decide(AnnounceMode::Floating, None, &[seen(10, ObservedLocation::Elsewhere)]), None);
+        assert_eq!(
+            decide(
+                AnnounceMode::Floating,
+                None,
+                &[seen(10, ObservedLocation::Elsewhere)]
+            ),
+            None
+        );
     }
 
     #[test]
     fn first_local_address_wins_and_brief_silence_is_ignored() {
         let own = Some(address(1));
-        let of = |one, other| decide(AnnounceMode::Floating, own, &[seen(10, one), seen(11, other)]);
-        assert_eq!(of(ObservedLocation::Here, ObservedLocation::Here), Some(address(10)));
-        assert_eq!(of(ObservedLocation::Elsewhere, ObservedLocation::Here), Some(address(11)));
-        assert_eq!(of(ObservedLocation::Elsewhere, ObservedLocation::Elsewhere), own);
-        assert_eq!(of(SILENT_HERE, ObservedLocation::Elsewhere), None, "it answers again any moment");
+        let of = |one, other| {
+            decide(
+                AnnounceMode::Floating,
+                own,
+                &[seen(10, one), seen(11, other)],
+            )
+        };
+        assert_eq!(
+            of(ObservedLocation::Here, ObservedLocation::Here),
+            Some(address(10))
+        );
+        assert_eq!(
+            of(ObservedLocation::Elsewhere, ObservedLocation::Here),
+            Some(address(11))
+        );
+        assert_eq!(
+            of(ObservedLocation::Elsewhere, ObservedLocation::Elsewhere),
+            own
+        );
+        assert_eq!(
+            of(SILENT_HERE, ObservedLocation::Elsewhere),
+            None,
+            "it answers again any moment"
+        );
         assert_eq!(of(SILENT_HERE, ObservedLocation::Here), None);
         assert_eq!(
             of(SILENT, ObservedLocation::Here),

@@ -81,7 +81,11 @@ impl Announcer {
     }
 }
 
-fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<bool, AnnounceError> {
+fn reconcile(
+    path: &Path,
+    wanted: &Announcement,
+    name: Option<&str>,
+) -> Result<bool, AnnounceError> {
     // Several nodes of a site may maintain the same file. No other node may write between reading the token
     // and writing the file.
     let _lock = lock(path)?;
@@ -93,13 +97,22 @@ fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<b
             None => text.trim().parse().ok(),
         }),
     };
-    let stale = |why| AnnounceError::Stale { path: path.to_owned(), why };
+    let stale = |why| AnnounceError::Stale {
+        path: path.to_owned(),
+        why,
+    };
     let AnnouncementDiff { token, address } = compare(there, wanted).map_err(stale)?;
     if token {
         replace(&token_path, &format!("{}\n", wanted.token))?;
     }
     if address {
-        replace(path, &name.map_or_else(|| format!("{}\n", wanted.address), |name| format!("{name}\n")))?;
+        replace(
+            path,
+            &name.map_or_else(
+                || format!("{}\n", wanted.address),
+                |name| format!("{name}\n"),
+            ),
+        )?;
     }
     Ok(address)
 }
@@ -115,7 +128,11 @@ pub fn forget_tokens<'a>(files: impl IntoIterator<Item = &'a Path>) -> Result<()
         let path = token_path(path);
         match fs::remove_file(&path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                return Err(AnnounceError::File { what: "remove", path, source });
+                return Err(AnnounceError::File {
+                    what: "remove",
+                    path,
+                    source,
+                });
             }
             _ => {}
         }
@@ -140,13 +157,23 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
 /// holder later writes a stale value, the next comparison repairs it.
 fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
     let path = beside(path, ".lock");
-    let failed = |source: io::Error| AnnounceError::File { what: "lock", path: path.clone(), source };
-    let file = OpenOptions::new().create(true).append(true).open(&path).map_err(failed)?;
+    let failed = |source: io::Error| AnnounceError::File {
+        what: "lock",
+        path: path.clone(),
+        source,
+    };
+    let file = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&path)
+        .map_err(failed)?;
     let begun = Instant::now();
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(Some(file)),
-            Err(Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => std::thread::sleep(LOCK_RETRY),
+            Err(Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => {
+                std::thread::sleep(LOCK_RETRY)
+            }
             Err(Errno::WOULDBLOCK) => return Ok(None),
             Err(Errno::INTR) => {}
             Err(error) => return Err(failed(error.into())),
@@ -159,13 +186,20 @@ fn read(path: &Path) -> Result<Option<String>, AnnounceError> {
     match File::open(path).and_then(|file| file.take(READ_BYTES_MAX).read_to_end(&mut bytes)) {
         Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(AnnounceError::File { what: "read", path: path.to_owned(), source }),
+        Err(source) => Err(AnnounceError::File {
+            what: "read",
+            path: path.to_owned(),
+            source,
+        }),
     }
 }
 
 /// Replaces a file atomically and durably: a reader sees the old text or the new one, even after a power loss.
 fn replace(path: &Path, text: &str) -> Result<(), AnnounceError> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = path
+        .parent()
+        .filter(|folder| !folder.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     let write = || {
         // A unique name, and the usual mode of a new file, so that the meeting server can read it.
         let permissions = Permissions::from_mode(0o644);
@@ -179,7 +213,11 @@ fn replace(path: &Path, text: &str) -> Result<(), AnnounceError> {
         new.persist(path).map_err(|error| error.error)?;
         File::open(folder)?.sync_all()
     };
-    write().map_err(|source| AnnounceError::File { what: "write", path: path.to_owned(), source })
+    write().map_err(|source| AnnounceError::File {
+        what: "write",
+        path: path.to_owned(),
+        source,
+    })
 }
 
 #[cfg(test)]
@@ -189,7 +227,10 @@ mod tests {
     use twinsite_model::Token;
 
     fn announcement(last: u8, epoch: u64) -> Announcement {
-        Announcement { address: IpAddr::from([192, 0, 2, last]), token: Token::new(1, epoch) }
+        Announcement {
+            address: IpAddr::from([192, 0, 2, last]),
+            token: Token::new(1, epoch),
+        }
     }
 
     fn announcer(path: &Path) -> Announcer {
@@ -215,12 +256,21 @@ mod tests {
         assert!(write(&mut announcer, announcement(1, 5)).unwrap());
 
         let stale = write(&mut announcer, announcement(2, 4)).unwrap_err();
-        assert!(matches!(stale, AnnounceError::Stale { .. }) && !stale.retryable(), "{stale}");
+        assert!(
+            matches!(stale, AnnounceError::Stale { .. }) && !stale.retryable(),
+            "{stale}"
+        );
         let mut after_restart = tests::announcer(&path);
-        assert!(write(&mut after_restart, announcement(2, 4)).is_err(), "the token outlives the process");
+        assert!(
+            write(&mut after_restart, announcement(2, 4)).is_err(),
+            "the token outlives the process"
+        );
         assert!(write(&mut after_restart, announcement(2, 6)).unwrap());
         assert_eq!(fs::read_to_string(&path).unwrap(), "192.0.2.2\n");
-        assert!(!write(&mut after_restart, announcement(2, 7)).unwrap(), "only the token is newer");
+        assert!(
+            !write(&mut after_restart, announcement(2, 7)).unwrap(),
+            "only the token is newer"
+        );
         assert!(write(&mut after_restart, announcement(1, 6)).is_err());
     }
 
@@ -229,7 +279,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("announced");
         assert!(write(&mut announcer(&path), announcement(1, 16)).unwrap());
-        let refused = write(&mut announcer(&path), announcement(2, 1)).unwrap_err().to_string();
+        let refused = write(&mut announcer(&path), announcement(2, 1))
+            .unwrap_err()
+            .to_string();
         assert!(refused.ends_with("announced.token"));
         forget_tokens([path.as_path(), Path::new("/no/such/file")]).unwrap();
         assert!(write(&mut announcer(&path), announcement(2, 1)).unwrap());
@@ -241,7 +293,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("announced");
         let mut announcer = announcer(&path);
-        let mut write = |wanted, name| announcer.reconcile(&wanted, name).pop().unwrap().result.unwrap();
+        let mut write = |wanted, name| {
+            announcer
+                .reconcile(&wanted, name)
+                .pop()
+                .unwrap()
+                .result
+                .unwrap()
+        };
         let name = Some("media.example.org");
         assert!(write(announcement(1, 5), name));
         assert_eq!(fs::read_to_string(&path).unwrap(), "media.example.org\n");
@@ -255,7 +314,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("missing").join("announced");
         let error = write(&mut announcer(&path), announcement(1, 1)).unwrap_err();
-        assert!(error.to_string().contains("missing") && error.retryable(), "{error}");
+        assert!(
+            error.to_string().contains("missing") && error.retryable(),
+            "{error}"
+        );
     }
 
     /// Writers announce different tokens concurrently and repeatedly, as the nodes of a site may.
@@ -279,12 +341,22 @@ mod tests {
             }
             let token = fs::read_to_string(token_path(&path)).unwrap();
             assert_eq!(token.trim().parse(), Ok(Token::new(1, round * 8 + 8)));
-            assert_eq!(fs::read_to_string(&path).unwrap(), "192.0.2.7\n", "round {round}");
+            assert_eq!(
+                fs::read_to_string(&path).unwrap(),
+                "192.0.2.7\n",
+                "round {round}"
+            );
         }
-        let mut left: Vec<_> =
-            fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let mut left: Vec<_> = fs::read_dir(folder.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect();
         left.sort();
-        assert_eq!(left, ["announced", "announced.lock", "announced.token"], "no other file is left");
+        assert_eq!(
+            left,
+            ["announced", "announced.lock", "announced.token"],
+            "no other file is left"
+        );
     }
 
     #[test]
@@ -294,7 +366,11 @@ mod tests {
         let held = lock(&path).unwrap().unwrap();
         let begun = Instant::now();
         assert!(write(&mut announcer(&path), announcement(1, 5)).unwrap());
-        assert!(begun.elapsed() >= LOCK_TIMEOUT, "it stands still: {:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() >= LOCK_TIMEOUT,
+            "it stands still: {:?}",
+            begun.elapsed()
+        );
         drop(held);
         assert!(lock(&path).unwrap().is_some(), "no process holds it");
         assert!(write(&mut announcer(&path), announcement(2, 6)).unwrap());

@@ -58,7 +58,10 @@ impl InstanceReport {
 impl AnnounceEndpoint {
     /// Creates an endpoint for these instances, with no address published yet.
     pub fn new(instances: impl IntoIterator<Item = UpstreamName>) -> Self {
-        let published = instances.into_iter().map(|upstream| (upstream, None)).collect();
+        let published = instances
+            .into_iter()
+            .map(|upstream| (upstream, None))
+            .collect();
         Self {
             published: watch::Sender::new(published),
             reports: watch::Sender::default(),
@@ -69,7 +72,9 @@ impl AnnounceEndpoint {
     /// Sets the address or host name that an instance should announce.
     pub fn publish(&self, upstream: &UpstreamName, announced: &str) {
         self.published.send_if_modified(|all| {
-            let Some(known) = all.get_mut(upstream) else { return false };
+            let Some(known) = all.get_mut(upstream) else {
+                return false;
+            };
             let changes = known.as_deref() != Some(announced);
             if changes {
                 *known = Some(announced.to_owned());
@@ -80,7 +85,8 @@ impl AnnounceEndpoint {
 
     /// Sets whether the owner of a floating IP forwards media. A change ends all waits.
     pub fn set_forwarded(&self, forwarded: bool) {
-        self.forwarded.send_if_modified(|known| std::mem::replace(known, forwarded) != forwarded);
+        self.forwarded
+            .send_if_modified(|known| std::mem::replace(known, forwarded) != forwarded);
     }
 
     /// Returns the address that an instance should announce, if known.
@@ -95,7 +101,10 @@ impl AnnounceEndpoint {
 
     /// Records the address that an instance announces. The report expires after `timeout`.
     pub fn record_report(&self, upstream: &UpstreamName, announces: String, timeout: Duration) {
-        let report = InstanceReport { announces, until: Instant::now() + timeout };
+        let report = InstanceReport {
+            announces,
+            until: Instant::now() + timeout,
+        };
         self.reports.send_if_modified(|all| {
             let is_news = |before: &InstanceReport| before.announces() != Some(&*report.announces);
             let news = all.get(upstream).is_none_or(is_news);
@@ -106,9 +115,14 @@ impl AnnounceEndpoint {
 
     /// Serves requests until cancelled.
     pub fn serve(self, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        let limits = Limits { connections: CONNECTIONS_MAX, idle: IDLE_MAX, head_bytes: 16 * 1024 };
-        let server =
-            twinsite_http_server::serve(listener, limits, move |request| self.clone().answer(read(&request)));
+        let limits = Limits {
+            connections: CONNECTIONS_MAX,
+            idle: IDLE_MAX,
+            head_bytes: 16 * 1024,
+        };
+        let server = twinsite_http_server::serve(listener, limits, move |request| {
+            self.clone().answer(read(&request))
+        });
         Box::pin(async move {
             stop.run_until_cancelled(server).await;
         })
@@ -135,7 +149,9 @@ impl AnnounceEndpoint {
         }
         let why = "the location of the floating IP is not known yet; try again".to_owned();
         let mut answer = refuse(StatusCode::SERVICE_UNAVAILABLE, why);
-        answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        answer
+            .headers_mut()
+            .insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         answer
     }
 
@@ -143,7 +159,8 @@ impl AnnounceEndpoint {
     async fn newer(&self, question: &AnnounceQuery) -> Option<String> {
         let mut published = self.published.subscribe();
         let is_newer = |all: &BTreeMap<_, Option<String>>| {
-            all.get(&question.upstream).is_some_and(|now| now.is_some() && *now != question.after)
+            all.get(&question.upstream)
+                .is_some_and(|now| now.is_some() && *now != question.after)
         };
         let mut forwarded = self.forwarded.subscribe();
         tokio::select! {
@@ -157,18 +174,35 @@ impl AnnounceEndpoint {
 /// Returns the query and whether the client wants plain text, or an error status and message.
 fn read<B>(request: &Request<B>) -> Result<(AnnounceQuery, bool), (StatusCode, String)> {
     if request.uri().path() != ANNOUNCED_PATH {
-        return Err((StatusCode::NOT_FOUND, format!("try {ANNOUNCED_PATH}?upstream=NAME")));
+        return Err((
+            StatusCode::NOT_FOUND,
+            format!("try {ANNOUNCED_PATH}?upstream=NAME"),
+        ));
     }
     if request.method() != Method::GET {
-        return Err((StatusCode::METHOD_NOT_ALLOWED, "use the GET method".to_owned()));
+        return Err((
+            StatusCode::METHOD_NOT_ALLOWED,
+            "use the GET method".to_owned(),
+        ));
     }
     let question = AnnounceQuery::parse(request.uri().query().unwrap_or_default());
     let question = question.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
-    let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    Ok((question, accept.is_some_and(|accept| accept.contains("text/plain"))))
+    let accept = request
+        .headers()
+        .get(header::ACCEPT)
+        .and_then(|accept| accept.to_str().ok());
+    Ok((
+        question,
+        accept.is_some_and(|accept| accept.contains("text/plain")),
+    ))
 }
 
-fn found(upstream: &UpstreamName, announced: &str, forwarded: bool, as_text: bool) -> Response<Full<Bytes>> {
+fn found(
+    upstream: &UpstreamName,
+    announced: &str,
+    forwarded: bool,
+    as_text: bool,
+) -> Response<Full<Bytes>> {
     if as_text {
         return response(StatusCode::OK, "text/plain", format!("{announced}\n"));
     }

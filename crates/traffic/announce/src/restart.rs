@@ -23,8 +23,11 @@ pub struct Instance {
 pub fn next_to_restart(instances: &[Instance]) -> Option<&UpstreamName> {
     let wrong = instances.iter().filter(|instance| instance.is_wrong);
     let next = wrong.min_by_key(|instance| (instance.people, &instance.upstream))?;
-    let mut others = instances.iter().filter(|other| other.upstream != next.upstream);
-    let is_awaited = others.any(|other| other.down_for.is_some_and(|down| down < COMES_BACK_TIMEOUT));
+    let mut others = instances
+        .iter()
+        .filter(|other| other.upstream != next.upstream);
+    let is_awaited =
+        others.any(|other| other.down_for.is_some_and(|down| down < COMES_BACK_TIMEOUT));
     (!is_awaited).then_some(&next.upstream)
 }
 
@@ -41,11 +44,20 @@ mod tests {
             people,
         };
         let next = |instances: &[Instance]| next_to_restart(instances).map(ToString::to_string);
-        let mut all =
-            [of("a", true, 7), of("b", true, 3), of("c", true, 0), of("d", false, 0), of("e", true, 0)];
+        let mut all = [
+            of("a", true, 7),
+            of("b", true, 3),
+            of("c", true, 0),
+            of("d", false, 0),
+            of("e", true, 0),
+        ];
         assert_eq!(next(&all).as_deref(), Some("c"));
         all[2].down_for = Some(Duration::from_secs(3));
-        assert_eq!(next(&all).as_deref(), Some("c"), "it is on its way back, and still its turn");
+        assert_eq!(
+            next(&all).as_deref(),
+            Some("c"),
+            "it is on its way back, and still its turn"
+        );
         (all[2].is_wrong, all[2].people) = (false, 1);
         assert_eq!(next(&all), None, "it does not serve yet");
         all[2].down_for = None;
@@ -53,7 +65,11 @@ mod tests {
         all[4].is_wrong = false;
         assert_eq!(next(&all).as_deref(), Some("b"));
         all[3].down_for = Some(Duration::from_secs(3600));
-        assert_eq!(next(&all).as_deref(), Some("b"), "no restart waits for a broken instance");
+        assert_eq!(
+            next(&all).as_deref(),
+            Some("b"),
+            "no restart waits for a broken instance"
+        );
         all[1].is_wrong = false;
         all[0].is_wrong = false;
         assert_eq!(next(&all), None);

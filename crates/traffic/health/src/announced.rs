@@ -45,12 +45,26 @@ impl AnnouncementPoller {
     /// Starts the task, with no targets yet.
     pub fn start(dial: DialMap, every: Duration) -> Self {
         let targets: Arc<Mutex<BTreeMap<UpstreamName, ConnectTarget>>> = Arc::default();
-        let (announced, soon, stop) =
-            (watch::Sender::default(), Arc::new(Notify::new()), CancellationToken::new());
-        let work = poll_loop(dial, every, Arc::clone(&targets), announced.clone(), Arc::clone(&soon));
+        let (announced, soon, stop) = (
+            watch::Sender::default(),
+            Arc::new(Notify::new()),
+            CancellationToken::new(),
+        );
+        let work = poll_loop(
+            dial,
+            every,
+            Arc::clone(&targets),
+            announced.clone(),
+            Arc::clone(&soon),
+        );
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(work).await });
-        Self { targets, announced, soon, _stop: stop.drop_guard() }
+        Self {
+            targets,
+            announced,
+            soon,
+            _stop: stop.drop_guard(),
+        }
     }
 
     /// Replaces the instances to poll.
@@ -81,7 +95,11 @@ async fn poll_loop(
     let mut hurried = 0_u32;
     let mut readers: BTreeMap<(UpstreamName, ConnectTarget), PageReader> = BTreeMap::new();
     loop {
-        let pause = if hurried > 0 { every / HURRY_FACTOR } else { every };
+        let pause = if hurried > 0 {
+            every / HURRY_FACTOR
+        } else {
+            every
+        };
         hurried = hurried.saturating_sub(1);
         tokio::select! {
             () = sleep(pause) => {}
@@ -89,13 +107,17 @@ async fn poll_loop(
         }
         let current_targets = targets.lock().clone();
         let reads = current_targets.into_iter().map(|instance| {
-            let (connector, mut reader) = (&connector, readers.remove(&instance).unwrap_or_default());
+            let (connector, mut reader) =
+                (&connector, readers.remove(&instance).unwrap_or_default());
             async move {
                 reader.read(connector, &instance.1, every).await;
                 (instance, reader)
             }
         });
-        readers = futures_util::future::join_all(reads).await.into_iter().collect();
+        readers = futures_util::future::join_all(reads)
+            .await
+            .into_iter()
+            .collect();
         let answers: BTreeMap<_, _> = readers
             .iter()
             .filter_map(|((name, _), reader)| Some((name.clone(), reader.page.clone()?)))
@@ -124,7 +146,14 @@ impl PageReader {
         if self.next.is_some_and(|next| Instant::now() < next) {
             return;
         }
-        let answer = get(connector, target, ANNOUNCED_PATH, &self.cookies.headers(), interval).await;
+        let answer = get(
+            connector,
+            target,
+            ANNOUNCED_PATH,
+            &self.cookies.headers(),
+            interval,
+        )
+        .await;
         self.record(&answer, interval);
         self.next = Some(Instant::now() + self.backoff);
     }
@@ -133,13 +162,20 @@ impl PageReader {
         if let Ok(answer) = answer {
             self.cookies.store(&answer.headers);
         }
-        self.page = answer.as_ref().ok().filter(|answer| !answer.status.is_server_error()).map(page);
+        self.page = answer
+            .as_ref()
+            .ok()
+            .filter(|answer| !answer.status.is_server_error())
+            .map(page);
         if let Some(page) = &self.page {
             self.has_page = *page != AnnouncedPage::Absent;
         }
         let is_wasted = !self.has_page && matches!(answer, Ok(_) | Err(ProbeError::Late(_)));
-        self.backoff =
-            if is_wasted { (2 * self.backoff).max(interval).min(BACKOFF_MAX) } else { Duration::ZERO };
+        self.backoff = if is_wasted {
+            (2 * self.backoff).max(interval).min(BACKOFF_MAX)
+        } else {
+            Duration::ZERO
+        };
     }
 }
 
@@ -170,7 +206,10 @@ mod tests {
         };
         let mut reader = PageReader::default();
         (0..10).for_each(|_| reader.record(&body("<html>"), second));
-        assert_eq!((&reader.page, reader.backoff), (&Some(AnnouncedPage::Absent), BACKOFF_MAX));
+        assert_eq!(
+            (&reader.page, reader.backoff),
+            (&Some(AnnouncedPage::Absent), BACKOFF_MAX)
+        );
         reader.record(&body(r#"{"announcedIp":"a\nb"}"#), second);
         assert_eq!(reader.page, Some(AnnouncedPage::Text("a\\nb".to_owned())));
         reader.record(&Err(ProbeError::Late(second)), second);

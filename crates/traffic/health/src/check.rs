@@ -39,7 +39,10 @@ pub(crate) struct Failure {
 
 impl Failure {
     fn sick(detail: String) -> Self {
-        Self { kind: FailureKind::Sick, detail }
+        Self {
+            kind: FailureKind::Sick,
+            detail,
+        }
     }
 
     pub(crate) const fn is_gone(&self) -> bool {
@@ -48,14 +51,20 @@ impl Failure {
 
     /// Returns the failure of an upstream that accepts no connection, while its open ones work.
     pub(crate) fn busy() -> Self {
-        Self { kind: FailureKind::Late, detail: "accepts no connection, but its open ones work".to_owned() }
+        Self {
+            kind: FailureKind::Late,
+            detail: "accepts no connection, but its open ones work".to_owned(),
+        }
     }
 
     /// Returns the resource that this host lacked, if the check was not sent.
     pub(crate) const fn shortage(&self) -> Option<LocalShortage> {
         match self.kind {
             FailureKind::Unsent(shortage) => Some(shortage),
-            FailureKind::Gone | FailureKind::Unconnected | FailureKind::Late | FailureKind::Sick => None,
+            FailureKind::Gone
+            | FailureKind::Unconnected
+            | FailureKind::Late
+            | FailureKind::Sick => None,
         }
     }
 }
@@ -101,11 +110,26 @@ impl Checker {
         }
         let is_tcp = target.protocol == UpstreamProtocol::Tcp;
         // The health port of another protocol belongs to another server.
-        target.proxy_protocol = target.proxy_protocol.filter(|_| !is_tcp || target.address == service);
+        target.proxy_protocol = target
+            .proxy_protocol
+            .filter(|_| !is_tcp || target.address == service);
         target.protocol = settings.protocol.unwrap_or(target.protocol);
-        let (timeout, handshake, cookies) =
-            (health.timeout.0, health.socket_io && !is_tcp, CookieJar::default());
-        Self { connector, service, target, settings, timeout, handshake, cookies, etag: None, late_streak: 0 }
+        let (timeout, handshake, cookies) = (
+            health.timeout.0,
+            health.socket_io && !is_tcp,
+            CookieJar::default(),
+        );
+        Self {
+            connector,
+            service,
+            target,
+            settings,
+            timeout,
+            handshake,
+            cookies,
+            etag: None,
+            late_streak: 0,
+        }
     }
 
     /// Runs one check.
@@ -150,8 +174,13 @@ impl Checker {
         }
         judge_response(&self.settings, &answer).map_err(Failure::sick)?;
         if self.handshake {
-            let answer =
-                self.get(HANDSHAKE_PATH, Extent::Body, self.timeout.saturating_sub(start.elapsed())).await;
+            let answer = self
+                .get(
+                    HANDSHAKE_PATH,
+                    Extent::Body,
+                    self.timeout.saturating_sub(start.elapsed()),
+                )
+                .await;
             let answer = answer.map_err(|failure| match failure.kind {
                 FailureKind::Unsent(_) => failure,
                 _ => Failure::sick(format!("Socket.IO: {}", failure.detail)),
@@ -174,15 +203,31 @@ impl Checker {
                 timeout,
             )
             .await;
-        connected.map(drop).map_err(|error| classify(&error.into(), self.late_streak))
+        connected
+            .map(drop)
+            .map_err(|error| classify(&error.into(), self.late_streak))
     }
 
-    async fn get(&self, path: &str, extent: Extent, timeout: Duration) -> Result<ProbeResponse, Failure> {
+    async fn get(
+        &self,
+        path: &str,
+        extent: Extent,
+        timeout: Duration,
+    ) -> Result<ProbeResponse, Failure> {
         let mut headers = self.cookies.headers();
         let etag = self.etag.clone().filter(|_| extent == Extent::Head);
         headers.extend(etag.map(|etag| (header::IF_NONE_MATCH, etag)));
-        let host = self.settings.host.as_deref().unwrap_or(self.target.authority());
-        let request = ProbeRequest { host, path, headers: &headers, extent };
+        let host = self
+            .settings
+            .host
+            .as_deref()
+            .unwrap_or(self.target.authority());
+        let request = ProbeRequest {
+            host,
+            path,
+            headers: &headers,
+            extent,
+        };
         let answer = request.send(&self.connector, &self.target, timeout).await;
         answer.map_err(|error| classify(&error, self.late_streak))
     }
@@ -198,20 +243,30 @@ fn classify(error: &ProbeError, late_streak: u32) -> Failure {
         ProbeError::Closed(_) | ProbeError::ConnectTimeout(_) => FailureKind::Unconnected,
         ProbeError::Unresolved { .. } | ProbeError::Connect(_) => FailureKind::Gone,
     };
-    Failure { kind, detail: error.to_string() }
+    Failure {
+        kind,
+        detail: error.to_string(),
+    }
 }
 
 /// Requires an accepted status code. A successful JSON response with a field `status` must not report a failure there.
-pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -> Result<(), String> {
+pub(crate) fn judge_response(
+    settings: &ProbeSettings,
+    answer: &ProbeResponse,
+) -> Result<(), String> {
     if !settings.accepts(answer.status.as_u16()) {
         return Err(format!("answers {} at {}", answer.status, settings.path()));
     }
-    let text = answer.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&answer.body);
+    let text = answer
+        .body
+        .strip_prefix("\u{feff}".as_bytes())
+        .unwrap_or(&answer.body);
     let json: Option<serde_json::Value> = serde_json::from_slice(text).ok();
     match json.as_ref().and_then(|json| json.get("status")) {
-        Some(status) if answer.status.is_success() && is_failure(status) => {
-            Err(format!("reports the status {}", twinsite_diagnostics::one_line(&status.to_string())))
-        }
+        Some(status) if answer.status.is_success() && is_failure(status) => Err(format!(
+            "reports the status {}",
+            twinsite_diagnostics::one_line(&status.to_string())
+        )),
         _ => Ok(()),
     }
 }
@@ -255,7 +310,11 @@ pub(crate) fn judge_handshake(answer: &ProbeResponse) -> Result<(), String> {
         return Err(format!("Socket.IO answers {}", answer.status));
     }
     let text = String::from_utf8_lossy(&answer.body);
-    if text.contains("\"sid\"") { Ok(()) } else { Err("Socket.IO opens no session".to_owned()) }
+    if text.contains("\"sid\"") {
+        Ok(())
+    } else {
+        Err("Socket.IO opens no session".to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -266,17 +325,35 @@ mod tests {
     fn only_a_known_bad_value_is_a_failure() {
         let is_bad = |text| is_failure(&serde_json::from_str(text).unwrap());
         assert_eq!(
-            [r#""DOWN""#, r#""OUT_OF_SERVICE""#, r#""NOT_SERVING""#, "false", "503", r#""503""#].map(is_bad),
+            [
+                r#""DOWN""#,
+                r#""OUT_OF_SERVICE""#,
+                r#""NOT_SERVING""#,
+                "false",
+                "503",
+                r#""503""#
+            ]
+            .map(is_bad),
             [true; 6]
         );
-        assert_eq!([r#""ready""#, r#""yellow""#, "0", "null", r#"{"db":"ok"}"#].map(is_bad), [false; 5]);
+        assert_eq!(
+            [r#""ready""#, r#""yellow""#, "0", "null", r#"{"db":"ok"}"#].map(is_bad),
+            [false; 5]
+        );
     }
 
     #[test]
     fn the_full_accept_queue_of_a_stopped_process_is_late() {
         let timeout = ProbeError::ConnectTimeout(Duration::from_secs(1));
-        assert_eq!(classify(&timeout, 1).kind, FailureKind::Unconnected, "a host that died during a check");
+        assert_eq!(
+            classify(&timeout, 1).kind,
+            FailureKind::Unconnected,
+            "a host that died during a check"
+        );
         assert_eq!(classify(&timeout, 2).kind, FailureKind::Late);
-        assert_eq!(classify(&ProbeError::Connect("refused".to_owned()), 9).kind, FailureKind::Gone);
+        assert_eq!(
+            classify(&ProbeError::Connect("refused".to_owned()), 9).kind,
+            FailureKind::Gone
+        );
     }
 }

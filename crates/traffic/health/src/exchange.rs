@@ -62,9 +62,14 @@ pub(crate) async fn get(
     headers: &[(HeaderName, HeaderValue)],
     timeout: Duration,
 ) -> Result<ProbeResponse, ProbeError> {
-    ProbeRequest { host: target.authority(), path, headers, extent: Extent::Body }
-        .send(connector, target, timeout)
-        .await
+    ProbeRequest {
+        host: target.authority(),
+        path,
+        headers,
+        extent: Extent::Body,
+    }
+    .send(connector, target, timeout)
+    .await
 }
 
 /// A `GET` request.
@@ -84,11 +89,19 @@ impl ProbeRequest<'_> {
         timeout: Duration,
     ) -> Result<ProbeResponse, ProbeError> {
         let deadline = Instant::now() + timeout;
-        let (stream, spoken) = connector.connect(target, Purpose::Requests, timeout).await?;
-        timeout_at(deadline, self.exchange(stream, spoken)).await.unwrap_or(Err(ProbeError::Late(timeout)))
+        let (stream, spoken) = connector
+            .connect(target, Purpose::Requests, timeout)
+            .await?;
+        timeout_at(deadline, self.exchange(stream, spoken))
+            .await
+            .unwrap_or(Err(ProbeError::Late(timeout)))
     }
 
-    async fn exchange(&self, stream: Stream, spoken: HttpVersion) -> Result<ProbeResponse, ProbeError> {
+    async fn exchange(
+        &self,
+        stream: Stream,
+        spoken: HttpVersion,
+    ) -> Result<ProbeResponse, ProbeError> {
         let agent = concat!("twinsite/", env!("CARGO_PKG_VERSION"));
         let mut request = Request::get(self.path).header(header::USER_AGENT, agent);
         for (name, value) in self.headers {
@@ -97,15 +110,21 @@ impl ProbeRequest<'_> {
         let io = TokioIo::new(stream);
         match spoken {
             HttpVersion::Http1 => {
-                let request = request.header(header::HOST, self.host).header(header::CONNECTION, "close");
-                let (mut sender, connection) = http1::handshake(io).await.map_err(error_before_head)?;
-                self.read(sender.send_request(build_request(request)?), connection).await
+                let request = request
+                    .header(header::HOST, self.host)
+                    .header(header::CONNECTION, "close");
+                let (mut sender, connection) =
+                    http1::handshake(io).await.map_err(error_before_head)?;
+                self.read(sender.send_request(build_request(request)?), connection)
+                    .await
             }
             HttpVersion::Http2 => {
                 let request = request.uri(format!("http://{}{}", self.host, self.path));
-                let (mut sender, connection) =
-                    http2::handshake(TokioExecutor::new(), io).await.map_err(error_before_head)?;
-                self.read(sender.send_request(build_request(request)?), connection).await
+                let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io)
+                    .await
+                    .map_err(error_before_head)?;
+                self.read(sender.send_request(build_request(request)?), connection)
+                    .await
             }
         }
     }
@@ -118,8 +137,16 @@ impl ProbeRequest<'_> {
     ) -> Result<ProbeResponse, ProbeError> {
         let answer = async {
             let (head, body) = response.await.map_err(error_before_head)?.into_parts();
-            let body = if self.extent == Extent::Body { read_body(body).await? } else { Bytes::new() };
-            Ok(ProbeResponse { status: head.status, headers: head.headers, body })
+            let body = if self.extent == Extent::Body {
+                read_body(body).await?
+            } else {
+                Bytes::new()
+            };
+            Ok(ProbeResponse {
+                status: head.status,
+                headers: head.headers,
+                body,
+            })
         };
         tokio::pin!(answer);
         tokio::select! {
@@ -133,7 +160,8 @@ impl ProbeRequest<'_> {
 async fn read_body(mut body: Incoming) -> Result<Bytes, ProbeError> {
     let mut kept = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ProbeError::Broken(format!("the answer broke off: {error}")))?;
+        let frame =
+            frame.map_err(|error| ProbeError::Broken(format!("the answer broke off: {error}")))?;
         if let Some(data) = frame.data_ref() {
             kept.extend_from_slice(&data[..data.len().min(BODY_BYTES_KEPT - kept.len())]);
         }
@@ -142,7 +170,9 @@ async fn read_body(mut body: Incoming) -> Result<Bytes, ProbeError> {
 }
 
 fn build_request(request: http::request::Builder) -> Result<Request<Empty<Bytes>>, ProbeError> {
-    request.body(Empty::new()).map_err(|error| ProbeError::Broken(error.to_string()))
+    request
+        .body(Empty::new())
+        .map_err(|error| ProbeError::Broken(error.to_string()))
 }
 
 /// An error before the response head was complete.

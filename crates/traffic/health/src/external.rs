@@ -26,10 +26,14 @@ pub async fn probe_identity(
     address: SocketAddr,
     timeout: Duration,
 ) -> Result<IdentityPage, String> {
-    let trace = (http::HeaderName::from_static("x-twinsite-trace"), HeaderValue::from_static("1"));
+    let trace = (
+        http::HeaderName::from_static("x-twinsite-trace"),
+        HeaderValue::from_static("1"),
+    );
     let target = ConnectTarget::cleartext(address.to_string());
-    let answer =
-        get(connector, &target, WHO_PATH, &[trace], timeout).await.map_err(|error| error.to_string())?;
+    let answer = get(connector, &target, WHO_PATH, &[trace], timeout)
+        .await
+        .map_err(|error| error.to_string())?;
     if !answer.status.is_success() {
         return Err(format!("answers {}", answer.status));
     }
@@ -37,9 +41,17 @@ pub async fn probe_identity(
 }
 
 /// Checks that a port accepts a connection. The error is one line.
-pub async fn probe_port(connector: &Connector, address: SocketAddr, timeout: Duration) -> Result<(), String> {
+pub async fn probe_port(
+    connector: &Connector,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<(), String> {
     let target = ConnectTarget::cleartext(address.to_string());
-    connector.connect(&target, Purpose::Requests, timeout).await.map(drop).map_err(|error| error.to_string())
+    connector
+        .connect(&target, Purpose::Requests, timeout)
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 fn parse_identity(body: &[u8]) -> Option<IdentityPage> {
@@ -67,7 +79,11 @@ mod tests {
             incarnation: Incarnation(255),
         };
         assert_eq!(parse_identity(body), Some(answered));
-        for other in [&b"<html>"[..], b"{}", br#"{"cluster":"demo","node_id":1,"incarnation":"ff"}"#] {
+        for other in [
+            &b"<html>"[..],
+            b"{}",
+            br#"{"cluster":"demo","node_id":1,"incarnation":"ff"}"#,
+        ] {
             assert_eq!(parse_identity(other), None);
         }
     }

@@ -13,7 +13,8 @@ mod upstream;
 pub use announced::{AnnouncedPage, AnnouncementPoller};
 pub use external::{IdentityPage, probe_identity, probe_port};
 pub use media::{
-    MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media, stale_announcement_age,
+    MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media,
+    stale_announcement_age,
 };
 pub use path::{PathProbeError, probe_handshake, probe_handshake_from, probe_padded};
 pub use upstream::{HealthStatus, HealthStatuses, SiteSilence, UpstreamProbes, UpstreamTarget};

@@ -72,12 +72,25 @@ impl MediaProbes {
     /// Starts the task, with no targets yet.
     pub fn start(dial: DialMap) -> Self {
         let targets: Arc<Mutex<Vec<MediaTarget>>> = Arc::default();
-        let (answers, soon, stop) =
-            (watch::Sender::default(), Arc::new(Notify::new()), CancellationToken::new());
-        let work = probe_loop(dial, Arc::clone(&targets), answers.clone(), Arc::clone(&soon));
+        let (answers, soon, stop) = (
+            watch::Sender::default(),
+            Arc::new(Notify::new()),
+            CancellationToken::new(),
+        );
+        let work = probe_loop(
+            dial,
+            Arc::clone(&targets),
+            answers.clone(),
+            Arc::clone(&soon),
+        );
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(work).await });
-        Self { targets, answers, soon, _stop: stop.drop_guard() }
+        Self {
+            targets,
+            answers,
+            soon,
+            _stop: stop.drop_guard(),
+        }
     }
 
     /// Replaces the targets.
@@ -143,7 +156,9 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
         answer = match result {
             Ok(Ok(by)) if by == upstream.as_str() => MediaAnswer::Reached,
             Ok(Ok(by)) => MediaAnswer::Misled { by },
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => MediaAnswer::Unattended,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                MediaAnswer::Unattended
+            }
             Ok(Err(_)) | Err(_) => MediaAnswer::Silent,
         };
         if answer == MediaAnswer::Reached {
@@ -155,7 +170,10 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
 
 /// Asks an instance how long ago it last handed out an address that no longer works. `None` if it does not respond.
 pub async fn stale_announcement_age(to: SocketAddr) -> Option<Duration> {
-    let answer = timeout(ATTEMPT_TIMEOUT, exchange("twinsite-stale 1", to)).await.ok()?.ok()?;
+    let answer = timeout(ATTEMPT_TIMEOUT, exchange("twinsite-stale 1", to))
+        .await
+        .ok()?
+        .ok()?;
     answer.parse().ok().map(Duration::from_millis)
 }
 
@@ -180,7 +198,11 @@ async fn exchange(greeting: &str, to: SocketAddr) -> io::Result<String> {
 
 /// Returns the name or number in a response; `None` if the datagram is not a response to this request.
 fn read(answer: &[u8], request: &str) -> Option<String> {
-    let value = str::from_utf8(answer).ok()?.strip_prefix(request)?.strip_prefix(' ')?.trim();
+    let value = str::from_utf8(answer)
+        .ok()?
+        .strip_prefix(request)?
+        .strip_prefix(' ')?
+        .trim();
     (UpstreamName::new(value).is_ok() || value.parse::<u64>().is_ok()).then(|| value.to_owned())
 }
 
@@ -210,7 +232,12 @@ mod tests {
     async fn distinguishes_right_wrong_silent_and_closed_targets() {
         let one = UpstreamName::new("one").unwrap();
         assert_eq!(ask(&one, instance("one").await).await, MediaAnswer::Reached);
-        assert_eq!(ask(&one, instance("two").await).await, MediaAnswer::Misled { by: "two".to_owned() });
+        assert_eq!(
+            ask(&one, instance("two").await).await,
+            MediaAnswer::Misled {
+                by: "two".to_owned()
+            }
+        );
         let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap();
         assert_eq!(ask(&one, address).await, MediaAnswer::Silent);
@@ -221,7 +248,10 @@ mod tests {
 
     #[test]
     fn only_a_response_with_the_nonce_counts() {
-        assert_eq!(read(b"twinsite-media 1 abc one", "twinsite-media 1 abc").as_deref(), Some("one"));
+        assert_eq!(
+            read(b"twinsite-media 1 abc one", "twinsite-media 1 abc").as_deref(),
+            Some("one")
+        );
         for other in [
             &b"twinsite-media 1 abd one"[..],
             b"twinsite-media 1 abc",

@@ -27,7 +27,13 @@ pub async fn probe_handshake(
     address: SocketAddr,
     timeout: Duration,
 ) -> Result<(), PathProbeError> {
-    match connector.connect(&ConnectTarget::cleartext(address.to_string()), Purpose::Requests, timeout).await
+    match connector
+        .connect(
+            &ConnectTarget::cleartext(address.to_string()),
+            Purpose::Requests,
+            timeout,
+        )
+        .await
     {
         Ok(_) => Ok(()),
         Err(ConnectError::Refused(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
@@ -42,7 +48,11 @@ pub async fn probe_handshake_from(
     timeout: Duration,
 ) -> Result<(), PathProbeError> {
     let connect = async {
-        let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        let socket = if source.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        }?;
         socket.bind((source, 0).into())?;
         // A closed socket must not stay behind at an address that may move.
         socket.connect(address).await?.set_zero_linger()
@@ -61,9 +71,18 @@ pub async fn probe_padded(
     timeout: Duration,
 ) -> Result<(), PathProbeError> {
     let padding = HeaderValue::from_bytes(&[b'0'; PADDING_BYTES]).into_iter();
-    let headers: Vec<_> =
-        padding.map(|value| (HeaderName::from_static("x-twinsite-padding"), value)).collect();
-    match get(connector, &ConnectTarget::cleartext(address.to_string()), WHO_PATH, &headers, timeout).await {
+    let headers: Vec<_> = padding
+        .map(|value| (HeaderName::from_static("x-twinsite-padding"), value))
+        .collect();
+    match get(
+        connector,
+        &ConnectTarget::cleartext(address.to_string()),
+        WHO_PATH,
+        &headers,
+        timeout,
+    )
+    .await
+    {
         Ok(_) | Err(ProbeError::Closed(_) | ProbeError::Broken(_)) => Ok(()),
         Err(ProbeError::Connect(why)) if why == ErrorKind::ConnectionRefused.to_string() => Ok(()),
         Err(ProbeError::Late(_)) => Err(PathProbeError::Late),
@@ -92,8 +111,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_probe_leaves_from_the_given_address() {
-        let (listener, source) = (TcpListener::bind("127.44.9.5:0").await.unwrap(), [127, 44, 9, 6].into());
-        assert_eq!(probe_handshake_from(source, listener.local_addr().unwrap(), LONG).await, Ok(()));
+        let (listener, source) = (
+            TcpListener::bind("127.44.9.5:0").await.unwrap(),
+            [127, 44, 9, 6].into(),
+        );
+        assert_eq!(
+            probe_handshake_from(source, listener.local_addr().unwrap(), LONG).await,
+            Ok(())
+        );
         assert_eq!(listener.accept().await.unwrap().1.ip(), source);
     }
 
@@ -101,10 +126,22 @@ mod tests {
     async fn a_padded_request_without_a_response_is_late() {
         let connector = Connector::new(DialMap::default());
         let listener = TcpListener::bind("127.44.9.2:0").await.unwrap();
-        let probed = probe_padded(&connector, listener.local_addr().unwrap(), Duration::from_secs(1)).await;
+        let probed = probe_padded(
+            &connector,
+            listener.local_addr().unwrap(),
+            Duration::from_secs(1),
+        )
+        .await;
         assert_eq!(probed, Err(PathProbeError::Late));
         let mut request = Vec::new();
-        listener.accept().await.unwrap().0.read_to_end(&mut request).await.unwrap();
+        listener
+            .accept()
+            .await
+            .unwrap()
+            .0
+            .read_to_end(&mut request)
+            .await
+            .unwrap();
         assert!(request.len() > 3 * 1_460, "{}", request.len());
     }
 }

@@ -11,7 +11,10 @@ pub(crate) struct RiseFallCounter {
 impl RiseFallCounter {
     /// Creates a counter that starts with a status.
     pub(crate) fn starting_at(healthy: Option<bool>) -> Self {
-        Self { healthy, ..Self::default() }
+        Self {
+            healthy,
+            ..Self::default()
+        }
     }
 
     /// Records a probe result and returns whether the status changed. An opposite result restarts the streak,

@@ -43,7 +43,11 @@ pub struct UpstreamTarget {
 impl UpstreamTarget {
     /// Creates the target for an upstream of the specification.
     pub fn of(spec: &UpstreamSpec) -> Self {
-        Self { name: spec.name.clone(), target: ConnectTarget::of(spec), overrides: spec.probe_overrides() }
+        Self {
+            name: spec.name.clone(),
+            target: ConnectTarget::of(spec),
+            overrides: spec.probe_overrides(),
+        }
     }
 }
 
@@ -139,19 +143,31 @@ impl UpstreamProbes {
     /// targets, spread over the interval.
     pub fn configure(&self, health: &HealthSpec, targets: Vec<UpstreamTarget>) {
         let mut running = self.running();
-        let wanted: BTreeMap<_, _> = targets.iter().map(|target| (&target.name, target)).collect();
+        let wanted: BTreeMap<_, _> = targets
+            .iter()
+            .map(|target| (&target.name, target))
+            .collect();
         let mut outdated = Vec::new();
         running.retain(|name, probe| {
-            let new = wanted.get(name).filter(|new| new.target == probe.target.target);
+            let new = wanted
+                .get(name)
+                .filter(|new| new.target == probe.target.target);
             outdated.extend(new.is_none().then(|| name.clone()));
             new.is_some_and(|new| **new == probe.target) && *probe.health == *health
         });
         self.shared.opinions.send_if_modified(|opinions| {
-            outdated.iter().filter_map(|name| opinions.remove(name)).count() > 0
+            outdated
+                .iter()
+                .filter_map(|name| opinions.remove(name))
+                .count()
+                > 0
         });
         self.shared.targets.store(targets.len(), Ordering::Relaxed);
         let (health, interval) = (Arc::new(health.clone()), health.interval_for(targets.len()));
-        let new: Vec<_> = targets.into_iter().filter(|target| !running.contains_key(&target.name)).collect();
+        let new: Vec<_> = targets
+            .into_iter()
+            .filter(|target| !running.contains_key(&target.name))
+            .collect();
         let spacing = interval.div_f64(new.len().max(1) as f64).min(SPACING_MAX);
         let mut first = Instant::now();
         for target in new {
@@ -159,7 +175,12 @@ impl UpstreamProbes {
             let settings = health.probe_with(&target.overrides);
             let probe = Probe {
                 name: target.name.clone(),
-                checker: Checker::new(Arc::clone(&self.connector), target.target.clone(), settings, &health),
+                checker: Checker::new(
+                    Arc::clone(&self.connector),
+                    target.target.clone(),
+                    settings,
+                    &health,
+                ),
                 health: Arc::clone(&health),
                 shared: Arc::clone(&self.shared),
                 signals: Arc::clone(&signals),
@@ -168,8 +189,12 @@ impl UpstreamProbes {
             };
             tokio::spawn(stop.clone().run_until_cancelled_owned(probe.run(first)));
             first += spacing;
-            let handle =
-                ProbeHandle { target, health: Arc::clone(&health), signals, _stop: stop.drop_guard() };
+            let handle = ProbeHandle {
+                target,
+                health: Arc::clone(&health),
+                signals,
+                _stop: stop.drop_guard(),
+            };
             running.insert(handle.target.name.clone(), handle);
         }
     }
@@ -182,12 +207,21 @@ impl UpstreamProbes {
         timeout: Duration,
     ) -> Result<(), String> {
         let is_impatient = timeout < health.timeout.0;
-        let health = HealthSpec { timeout: HumanDuration(timeout.min(health.timeout.0)), ..health.clone() };
+        let health = HealthSpec {
+            timeout: HumanDuration(timeout.min(health.timeout.0)),
+            ..health.clone()
+        };
         let settings = health.probe_with(&target.overrides);
-        let mut checker = Checker::new(Arc::clone(&self.connector), target.target, settings, &health);
+        let mut checker = Checker::new(
+            Arc::clone(&self.connector),
+            target.target,
+            settings,
+            &health,
+        );
         match Box::pin(checker.check()).await {
             Err(failure)
-                if failure.shortage().is_none() && !(is_impatient && failure.kind == FailureKind::Late) =>
+                if failure.shortage().is_none()
+                    && !(is_impatient && failure.kind == FailureKind::Late) =>
             {
                 Err(failure.to_string())
             }
@@ -209,8 +243,10 @@ impl UpstreamProbes {
 
     /// Checks immediately whether an upstream is lost together with its site. That needs the usual evidence, with shorter timeouts.
     pub fn suspect_site_loss(&self, name: &UpstreamName, silence: SiteSilence) {
-        if let Some(probe) =
-            self.running().get(name).filter(|it| silence.connect_timeout < it.health.timeout.0)
+        if let Some(probe) = self
+            .running()
+            .get(name)
+            .filter(|it| silence.connect_timeout < it.health.timeout.0)
         {
             probe.signals.site_silence.send_replace(Some(silence));
         }
@@ -252,7 +288,9 @@ impl UpstreamProbes {
 }
 
 fn name_number(name: &UpstreamName) -> u64 {
-    name.as_str().bytes().fold(0, |number, byte| number.wrapping_mul(31).wrapping_add(u64::from(byte)))
+    name.as_str().bytes().fold(0, |number, byte| {
+        number.wrapping_mul(31).wrapping_add(u64::from(byte))
+    })
 }
 
 struct Probe {
@@ -275,7 +313,12 @@ struct ProbeHistory {
 
 impl Probe {
     async fn run(mut self, first: Instant) {
-        let known = self.shared.opinions.borrow().get(&self.name).map(|status| status.healthy);
+        let known = self
+            .shared
+            .opinions
+            .borrow()
+            .get(&self.name)
+            .map(|status| status.healthy);
         let mut silences = self.signals.site_silence.subscribe();
         sleep_until(first).await;
         let mut history = ProbeHistory {
@@ -289,7 +332,9 @@ impl Probe {
                 Ok(()) = silences.changed() => {}
                 () = self.probe_and_pause(&mut history) => continue,
             }
-            let Some(silence) = *silences.borrow_and_update() else { continue };
+            let Some(silence) = *silences.borrow_and_update() else {
+                continue;
+            };
             if let Some(failure) = Box::pin(self.loss_with_site(silence)).await {
                 for _ in 0..self.health.fall {
                     self.record(&mut history, &Err(failure.clone()), false);
@@ -316,7 +361,9 @@ impl Probe {
             &outcome,
             acknowledged_at.is_some_and(|at| at.elapsed() < ACKNOWLEDGEMENT_AGE_MAX),
         );
-        let pause = self.pause(history.judge.in_doubt()).saturating_sub(began.elapsed());
+        let pause = self
+            .pause(history.judge.in_doubt())
+            .saturating_sub(began.elapsed());
         tokio::select! {
             () = sleep(pause) => {}
             () = self.after_suspicion() => {}
@@ -324,11 +371,26 @@ impl Probe {
     }
 
     /// Judges a result, and publishes the status. `acknowledges` is whether the open connections show a living upstream.
-    fn record(&self, history: &mut ProbeHistory, outcome: &Result<(), Failure>, acknowledges: bool) {
-        let ProbeHistory { judge, responded_at, gone_streak } = history;
-        let (probed_at, failure) = (Instant::now(), outcome.as_ref().err().map(|failure| failure.kind));
-        *gone_streak =
-            if outcome.as_ref().is_err_and(Failure::is_gone) { gone_streak.saturating_add(1) } else { 0 };
+    fn record(
+        &self,
+        history: &mut ProbeHistory,
+        outcome: &Result<(), Failure>,
+        acknowledges: bool,
+    ) {
+        let ProbeHistory {
+            judge,
+            responded_at,
+            gone_streak,
+        } = history;
+        let (probed_at, failure) = (
+            Instant::now(),
+            outcome.as_ref().err().map(|failure| failure.kind),
+        );
+        *gone_streak = if outcome.as_ref().is_err_and(Failure::is_gone) {
+            gone_streak.saturating_add(1)
+        } else {
+            0
+        };
         let may_be_busy = failure == Some(FailureKind::Unconnected);
         let busy = (may_be_busy && acknowledges).then(|| Err(Failure::busy()));
         if failure.is_none_or(|kind| kind == FailureKind::Sick) {
@@ -337,9 +399,19 @@ impl Probe {
         let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
         if let Some(healthy) = judge.healthy() {
             let gone = *gone_streak >= self.health.fall && busy.is_none();
-            let (detail, responded_at) = (detail(healthy, busy.as_ref().unwrap_or(outcome)), *responded_at);
+            let (detail, responded_at) = (
+                detail(healthy, busy.as_ref().unwrap_or(outcome)),
+                *responded_at,
+            );
             self.publish(
-                HealthStatus { healthy, gone, may_be_busy, detail, probed_at, responded_at },
+                HealthStatus {
+                    healthy,
+                    gone,
+                    may_be_busy,
+                    detail,
+                    probed_at,
+                    responded_at,
+                },
                 changed,
             );
         }
@@ -351,7 +423,12 @@ impl Probe {
         let (_slot, mut attempts) = (self.shared.slots.acquire().await, 0);
         loop {
             let failure = self.checker.silence_within(silence.connect_timeout).await?;
-            if self.signals.acknowledged_at.lock().is_some_and(|at| at > silence.since) {
+            if self
+                .signals
+                .acknowledged_at
+                .lock()
+                .is_some_and(|at| at > silence.since)
+            {
                 return None;
             }
             attempts += 1;
@@ -359,9 +436,19 @@ impl Probe {
                 return Some(failure);
             }
             // This starts the keep-alives.
-            let known = self.shared.opinions.borrow().get(&self.name).filter(|it| it.healthy).cloned()?;
+            let known = self
+                .shared
+                .opinions
+                .borrow()
+                .get(&self.name)
+                .filter(|it| it.healthy)
+                .cloned()?;
             self.publish(
-                HealthStatus { may_be_busy: true, detail: detail(true, &Err(failure)), ..known },
+                HealthStatus {
+                    may_be_busy: true,
+                    detail: detail(true, &Err(failure)),
+                    ..known
+                },
                 false,
             );
             // A server may close a new connection immediately.
@@ -377,7 +464,13 @@ impl Probe {
         }
         let known = self.shared.opinions.borrow().get(&self.name).cloned();
         if let Some(known) = known {
-            self.publish(HealthStatus { detail: format!("last probe: {failure}"), ..known }, false);
+            self.publish(
+                HealthStatus {
+                    detail: format!("last probe: {failure}"),
+                    ..known
+                },
+                false,
+            );
         }
     }
 
@@ -389,12 +482,17 @@ impl Probe {
     }
 
     fn interval(&self) -> Duration {
-        self.health.interval_for(self.shared.targets.load(Ordering::Relaxed))
+        self.health
+            .interval_for(self.shared.targets.load(Ordering::Relaxed))
     }
 
     fn pause(&mut self, in_doubt: bool) -> Duration {
         let interval = self.interval();
-        let base = if in_doubt { interval / DOUBT_FACTOR } else { interval };
+        let base = if in_doubt {
+            interval / DOUBT_FACTOR
+        } else {
+            interval
+        };
         base.mul_f64(0.9 + 0.2 * self.random.f64())
     }
 
@@ -414,8 +512,8 @@ impl Probe {
                 return false; // its status may have been removed already
             }
             let known = opinions.get(&self.name);
-            let differs =
-                known.is_none_or(|known| (known.gone, &known.detail) != (opinion.gone, &opinion.detail));
+            let differs = known
+                .is_none_or(|known| (known.gone, &known.detail) != (opinion.gone, &opinion.detail));
             opinions.insert(self.name.clone(), opinion);
             changed || differs
         });
@@ -424,7 +522,11 @@ impl Probe {
 
 /// Describes a result, and marks it if it contradicts the status.
 fn detail(healthy: bool, outcome: &Result<(), Failure>) -> String {
-    let mark = if healthy == outcome.is_ok() { "" } else { "last probe: " };
+    let mark = if healthy == outcome.is_ok() {
+        ""
+    } else {
+        "last probe: "
+    };
     match outcome {
         Ok(()) => format!("{mark}answers"),
         Err(failure) => format!("{mark}{failure}"),

@@ -30,13 +30,17 @@ impl Server {
         let (seen, count, answer) = (Arc::clone(&heads), AtomicUsize::new(0), Arc::new(answer));
         let task = tokio::spawn(async move {
             loop {
-                let Ok((mut stream, _)) = listener.accept().await else { return };
+                let Ok((mut stream, _)) = listener.accept().await else {
+                    return;
+                };
                 let number = count.fetch_add(1, Ordering::Relaxed);
                 let (seen, answer) = (Arc::clone(&seen), Arc::clone(&answer));
                 tokio::spawn(async move {
                     let mut head = Vec::new();
                     while !head.ends_with(b"\r\n\r\n") {
-                        let Ok(byte) = stream.read_u8().await else { return };
+                        let Ok(byte) = stream.read_u8().await else {
+                            return;
+                        };
                         head.push(byte);
                     }
                     seen.lock().push(String::from_utf8(head).unwrap());
@@ -48,7 +52,11 @@ impl Server {
                 });
             }
         });
-        Self { address, heads, task }
+        Self {
+            address,
+            heads,
+            task,
+        }
     }
 
     fn heads(&self) -> Vec<String> {
@@ -57,7 +65,11 @@ impl Server {
 }
 
 fn answer(status: &str, extra: &str, body: &str) -> Vec<u8> {
-    format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n{extra}\r\n{body}", body.len()).into_bytes()
+    format!(
+        "HTTP/1.1 {status}\r\ncontent-length: {}\r\n{extra}\r\n{body}",
+        body.len()
+    )
+    .into_bytes()
 }
 
 /// A timeout that no passing test reaches.
@@ -121,22 +133,32 @@ async fn first_opinion(probes: &UpstreamProbes) -> HealthStatus {
 
 #[tokio::test]
 async fn a_good_response_passes_and_its_cookie_is_kept() {
-    let server =
-        Server::start(|_| answer("200 OK", "set-cookie: sid=abc; Path=/; Secure\r\n", "{\"status\":\"ok\"}"))
-            .await;
+    let server = Server::start(|_| {
+        answer(
+            "200 OK",
+            "set-cookie: sid=abc; Path=/; Secure\r\n",
+            "{\"status\":\"ok\"}",
+        )
+    })
+    .await;
     let opinion = opinion_of(&server, quick()).await;
     assert!(opinion.healthy, "{opinion:?}");
     let heads = server.heads();
-    assert!(heads.iter().all(|head| head.contains("x-forwarded-proto: https")));
+    assert!(
+        heads
+            .iter()
+            .all(|head| head.contains("x-forwarded-proto: https"))
+    );
     assert!(!heads[0].contains("cookie"));
     assert!(heads[1].contains("cookie: sid=abc\r\n"), "{}", heads[1]);
 }
 
 #[tokio::test]
 async fn an_incomplete_body_times_out() {
-    let server =
-        Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\n{\"status\":\"ok\"HANG".to_vec())
-            .await;
+    let server = Server::start(|_| {
+        b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\n{\"status\":\"ok\"HANG".to_vec()
+    })
+    .await;
     let opinion = impatient_opinion(target(&server.address)).await;
     assert_eq!(
         (opinion.healthy, opinion.gone, &*opinion.detail),
@@ -147,26 +169,57 @@ async fn an_incomplete_body_times_out() {
 #[tokio::test]
 async fn bad_status_fields_codes_and_truncated_responses_fail() {
     let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"down\"}")).await;
-    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, reports the status \"down\"");
+    assert_eq!(
+        opinion_of(&server, quick()).await.detail,
+        "sick, reports the status \"down\""
+    );
     let server = Server::start(|_| answer("503 Service Unavailable", "", "")).await;
-    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, answers 503 Service Unavailable at /health");
-    let server = Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\nshort".to_vec()).await;
+    assert_eq!(
+        opinion_of(&server, quick()).await.detail,
+        "sick, answers 503 Service Unavailable at /health"
+    );
+    let server =
+        Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\nshort".to_vec()).await;
     assert!(!opinion_of(&server, quick()).await.healthy);
     let server = Server::start(|_| answer("200 OK", "", "<html>")).await;
-    assert!(opinion_of(&server, quick()).await.healthy, "a body that is not JSON has no status");
+    assert!(
+        opinion_of(&server, quick()).await.healthy,
+        "a body that is not JSON has no status"
+    );
 }
 
 #[tokio::test]
 async fn the_socket_io_handshake_is_checked_if_enabled() {
     let server = Server::start(|number| {
-        let body = if number % 2 == 0 { "ok" } else { "0{\"sid\":\"x\"}" };
+        let body = if number % 2 == 0 {
+            "ok"
+        } else {
+            "0{\"sid\":\"x\"}"
+        };
         answer("200 OK", "", body)
     })
     .await;
-    assert!(opinion_of(&server, HealthSpec { socket_io: true, ..quick() }).await.healthy);
+    assert!(
+        opinion_of(
+            &server,
+            HealthSpec {
+                socket_io: true,
+                ..quick()
+            }
+        )
+        .await
+        .healthy
+    );
     assert!(server.heads()[1].starts_with("GET /socket.io/?EIO=4&transport=polling "));
     let server = Server::start(|_| answer("200 OK", "", "ok")).await;
-    let opinion = opinion_of(&server, HealthSpec { socket_io: true, ..quick() }).await;
+    let opinion = opinion_of(
+        &server,
+        HealthSpec {
+            socket_io: true,
+            ..quick()
+        },
+    )
+    .await;
     assert_eq!(opinion.detail, "sick, Socket.IO opens no session");
 }
 
@@ -174,9 +227,17 @@ async fn the_socket_io_handshake_is_checked_if_enabled() {
 async fn suspicion_triggers_a_probe_and_removal_clears_the_status() {
     use twinsite_model::spec::HumanDuration;
     let server =
-        Server::start(|number| answer(if number < 2 { "200 OK" } else { "500 Broken" }, "", "")).await;
-    let health = HealthSpec { interval: HumanDuration(Duration::from_millis(400)), fall: 1, ..quick() };
-    let slow = HealthSpec { interval: HumanDuration(Duration::from_secs(4)), ..health };
+        Server::start(|number| answer(if number < 2 { "200 OK" } else { "500 Broken" }, "", ""))
+            .await;
+    let health = HealthSpec {
+        interval: HumanDuration(Duration::from_millis(400)),
+        fall: 1,
+        ..quick()
+    };
+    let slow = HealthSpec {
+        interval: HumanDuration(Duration::from_secs(4)),
+        ..health
+    };
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     let target = target(&server.address);
     probes.configure(&slow, vec![target.clone()]);
@@ -184,11 +245,23 @@ async fn suspicion_triggers_a_probe_and_removal_clears_the_status() {
     let began = Instant::now();
     probes.suspect(&name());
     let mut opinions = probes.opinions();
-    drop(opinions.wait_for(|opinions| !opinions[&name()].healthy).await.unwrap());
-    assert!(began.elapsed() < Duration::from_secs(3), "waited for the next probe: {:?}", began.elapsed());
+    drop(
+        opinions
+            .wait_for(|opinions| !opinions[&name()].healthy)
+            .await
+            .unwrap(),
+    );
+    assert!(
+        began.elapsed() < Duration::from_secs(3),
+        "waited for the next probe: {:?}",
+        began.elapsed()
+    );
 
     probes.configure(&slow, vec![target]);
-    assert!(opinions.borrow().contains_key(&name()), "an unchanged target keeps its results");
+    assert!(
+        opinions.borrow().contains_key(&name()),
+        "an unchanged target keeps its results"
+    );
     probes.configure(&slow, Vec::new());
     assert!(opinions.borrow().is_empty());
 }
@@ -199,7 +272,10 @@ async fn new_settings_keep_the_status_but_a_new_address_does_not() {
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     probes.configure(&quick(), vec![target(&server.address)]);
     let first = first_opinion(&probes).await;
-    let cautious = HealthSpec { rise: 1_000, ..quick() };
+    let cautious = HealthSpec {
+        rise: 1_000,
+        ..quick()
+    };
     probes.configure(&cautious, vec![target(&server.address)]);
     let mut opinions = probes.opinions();
     assert!(opinions.borrow_and_update()[&name()].healthy);
@@ -217,21 +293,38 @@ async fn a_closed_port_fails_with_a_reason() {
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     probes.configure(&quick(), vec![target(&closed)]);
     let opinion = first_opinion(&probes).await;
-    assert_eq!((opinion.gone, &*opinion.detail), (true, "gone, cannot connect: connection refused"));
+    assert_eq!(
+        (opinion.gone, &*opinion.detail),
+        (true, "gone, cannot connect: connection refused")
+    );
 }
 
 #[tokio::test]
 async fn the_socket_io_probe_reads_only_the_head_and_revalidates() {
     let script = b"HTTP/1.1 200 OK\r\netag: \"4\"\r\ncontent-length: 150000\r\n\r\nHANG";
-    let server =
-        Server::start(
-            |number| if number == 0 { script.to_vec() } else { answer("304 Not Modified", "", "") },
+    let server = Server::start(|number| {
+        if number == 0 {
+            script.to_vec()
+        } else {
+            answer("304 Not Modified", "", "")
+        }
+    })
+    .await;
+    assert!(
+        opinion_of(
+            &server,
+            HealthSpec {
+                probe: ProbeKind::SocketIo,
+                ..quick()
+            }
         )
-        .await;
-    assert!(opinion_of(&server, HealthSpec { probe: ProbeKind::SocketIo, ..quick() }).await.healthy);
+        .await
+        .healthy
+    );
     let second = &server.heads()[1];
     assert!(
-        second.starts_with("GET /socket.io/socket.io.js ") && second.contains("if-none-match: \"4\""),
+        second.starts_with("GET /socket.io/socket.io.js ")
+            && second.contains("if-none-match: \"4\""),
         "{second}"
     );
 }
@@ -256,14 +349,23 @@ async fn an_upstream_has_its_own_path_host_port_and_status() {
         protocol: None,
         status: vec![401],
     };
-    let target = UpstreamTarget { overrides, ..target(&service.address) };
+    let target = UpstreamTarget {
+        overrides,
+        ..target(&service.address)
+    };
     assert!(opinion_of_target(target.clone()).await.healthy);
     let head = &admin.heads()[0];
-    assert!(head.starts_with("GET /up?full=1 ") && head.contains("host: app.example.org\r\n"), "{head}");
+    assert!(
+        head.starts_with("GET /up?full=1 ") && head.contains("host: app.example.org\r\n"),
+        "{head}"
+    );
 
     drop(admin);
     let opinion = opinion_of_target(target).await;
-    assert!(!opinion.gone && opinion.detail.starts_with("sick, health port"), "{opinion:?}");
+    assert!(
+        !opinion.gone && opinion.detail.starts_with("sick, health port"),
+        "{opinion:?}"
+    );
 }
 
 #[tokio::test]
@@ -271,10 +373,17 @@ async fn a_stopped_process_is_late_in_every_protocol_and_passes_a_tcp_probe() {
     let stopped = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut target = target(&stopped.local_addr().unwrap().to_string());
     target.target.tls.verify = false;
-    for protocol in [UpstreamProtocol::Http, UpstreamProtocol::H2c, UpstreamProtocol::Https] {
+    for protocol in [
+        UpstreamProtocol::Http,
+        UpstreamProtocol::H2c,
+        UpstreamProtocol::Https,
+    ] {
         target.target.protocol = protocol;
         let opinion = impatient_opinion(target.clone()).await;
-        assert!(!opinion.gone && opinion.detail.starts_with("late"), "{protocol:?}: {opinion:?}");
+        assert!(
+            !opinion.gone && opinion.detail.starts_with("late"),
+            "{protocol:?}: {opinion:?}"
+        );
     }
     target.overrides.probe = Some(ProbeKind::Tcp);
     assert!(opinion_of_target(target).await.healthy);
@@ -286,19 +395,29 @@ async fn the_read_back_keeps_its_session_and_reports_any_text() {
     let shown = Arc::new(AtomicUsize::new(0));
     let index = Arc::clone(&shown);
     let server = Server::start(move |_| {
-        answer("200 OK", "set-cookie: sid=abc\r\n", pages[index.load(Ordering::Relaxed)])
+        answer(
+            "200 OK",
+            "set-cookie: sid=abc\r\n",
+            pages[index.load(Ordering::Relaxed)],
+        )
     })
     .await;
     let read_back = AnnouncementPoller::start(DialMap::default(), Duration::from_millis(300));
     read_back.configure(vec![(name(), ConnectTarget::cleartext(&*server.address))]);
     let mut announced = read_back.announced();
-    for page in [AnnouncedPage::Absent, AnnouncedPage::Text("10.0.0.5, oops".to_owned())] {
+    for page in [
+        AnnouncedPage::Absent,
+        AnnouncedPage::Text("10.0.0.5, oops".to_owned()),
+    ] {
         let seen = announced.wait_for(|pages| pages.get(&name()) == Some(&page));
         drop(tokio::time::timeout(SOON, seen).await.unwrap());
         shown.store(1, Ordering::Relaxed);
     }
     let last = server.heads().pop().unwrap();
-    assert!(last.contains("cookie: sid=abc") && last.contains("x-forwarded-proto: https"), "{last}");
+    assert!(
+        last.contains("cookie: sid=abc") && last.contains("x-forwarded-proto: https"),
+        "{last}"
+    );
 }
 
 proptest::proptest! {
@@ -330,15 +449,28 @@ proptest::proptest! {
 async fn first_probes_are_spread_over_the_interval() {
     use twinsite_model::spec::HumanDuration;
     let (_socket, closed) = closed_port();
-    let target =
-        |number| UpstreamTarget { name: format!("m{number:03}").parse().unwrap(), ..target(&closed) };
-    let health =
-        HealthSpec { interval: HumanDuration(Duration::from_secs(1)), fall: 1, ..HealthSpec::default() };
+    let target = |number| UpstreamTarget {
+        name: format!("m{number:03}").parse().unwrap(),
+        ..target(&closed)
+    };
+    let health = HealthSpec {
+        interval: HumanDuration(Duration::from_secs(1)),
+        fall: 1,
+        ..HealthSpec::default()
+    };
     let (probes, began) = (UpstreamProbes::start(DialMap::default(), 1), Instant::now());
     probes.configure(&health, (0..500).map(target).collect());
-    let statuses = probes.opinions().wait_for(|statuses| statuses.len() == 500).await.unwrap().clone();
+    let statuses = probes
+        .opinions()
+        .wait_for(|statuses| statuses.len() == 500)
+        .await
+        .unwrap()
+        .clone();
     for (status, place) in statuses.values().zip(0..) {
-        assert!(status.probed_at >= began + Duration::from_millis(2) * place, "probe {place} was early");
+        assert!(
+            status.probed_at >= began + Duration::from_millis(2) * place,
+            "probe {place} was early"
+        );
     }
 }
 
@@ -372,13 +504,23 @@ async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
             .args(["-c", "ulimit -n 64; exec \"$0\" a_lack_of_descriptors"])
             .arg(std::env::current_exe().unwrap());
         let output = again.env(IS_LIMITED, "1").output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"),
+            "{output:?}"
+        );
         return;
     }
     let listener = std::net::TcpListener::bind("127.44.9.3:0").unwrap();
     let probes = UpstreamProbes::start(DialMap::default(), 1);
-    let health = HealthSpec { probe: ProbeKind::Tcp, fall: 1, ..quick() };
-    probes.configure(&health, vec![target(&listener.local_addr().unwrap().to_string())]);
+    let health = HealthSpec {
+        probe: ProbeKind::Tcp,
+        fall: 1,
+        ..quick()
+    };
+    probes.configure(
+        &health,
+        vec![target(&listener.local_addr().unwrap().to_string())],
+    );
     assert!(first_opinion(&probes).await.healthy);
     let mut files = Vec::new();
     while first_opinion(&probes).await.detail == "answers" {
@@ -391,7 +533,11 @@ async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
         "{opinion:?}"
     );
     drop((files, listener));
-    probes.opinions().wait_for(|opinions| opinions[&name()].gone).await.unwrap();
+    probes
+        .opinions()
+        .wait_for(|opinions| opinions[&name()].gone)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -406,7 +552,10 @@ async fn a_full_queue_is_late_while_open_connections_acknowledge() {
     for (is_gone, word) in [(true, "gone"), (false, "late"), (true, "gone")] {
         let found = opinions.wait_for(|all| all.get(&name()).is_some_and(|it| it.gone == is_gone));
         let status = tokio::time::timeout(SOON, found).await.unwrap().unwrap()[&name()].clone();
-        assert!(status.may_be_busy && status.detail.starts_with(word), "{status:?}");
+        assert!(
+            status.may_be_busy && status.detail.starts_with(word),
+            "{status:?}"
+        );
         probes.record_acknowledgement(&name(), Duration::from_secs(if is_gone { 0 } else { 9 }));
     }
 }
@@ -419,14 +568,28 @@ async fn an_upstream_is_lost_with_its_site_only_without_any_sign_of_life() {
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     let mut upstream = target(&address);
     upstream.overrides.probe = Some(ProbeKind::Tcp);
-    probes.configure(&HealthSpec { interval: hour, timeout: hour, rise: 1, ..quick() }, vec![upstream]);
+    probes.configure(
+        &HealthSpec {
+            interval: hour,
+            timeout: hour,
+            rise: 1,
+            ..quick()
+        },
+        vec![upstream],
+    );
     let mut opinions = probes.opinions();
     let mut wait_for = async |wanted: fn(&HealthStatus) -> bool| {
         let found = opinions.wait_for(|all| all.get(&name()).is_some_and(wanted));
         tokio::time::timeout(SOON, found).await.unwrap().unwrap()[&name()].clone()
     };
     let fall_silent = |since| {
-        probes.suspect_site_loss(&name(), SiteSilence { since, connect_timeout: Duration::from_millis(100) });
+        probes.suspect_site_loss(
+            &name(),
+            SiteSilence {
+                since,
+                connect_timeout: Duration::from_millis(100),
+            },
+        );
     };
     wait_for(|status| status.healthy).await;
     drop(listener.accept().await);
@@ -450,10 +613,16 @@ async fn an_upstream_is_lost_with_its_site_only_without_any_sign_of_life() {
 #[tokio::test]
 async fn the_full_queue_of_a_unix_socket_is_late() {
     let folder = tempfile::tempdir().unwrap();
-    let (socket, path) = (tokio::net::UnixSocket::new_stream().unwrap(), folder.path().join("socket"));
+    let (socket, path) = (
+        tokio::net::UnixSocket::new_stream().unwrap(),
+        folder.path().join("socket"),
+    );
     socket.bind(&path).unwrap();
     let _listener = socket.listen(0).unwrap();
     let _queued = tokio::net::UnixStream::connect(&path).await.unwrap();
     let status = impatient_opinion(target(&format!("unix:{}", path.display()))).await;
-    assert!(!status.gone && status.detail.starts_with("late"), "{status:?}");
+    assert!(
+        !status.gone && status.detail.starts_with("late"),
+        "{status:?}"
+    );
 }

@@ -22,7 +22,8 @@ pub(crate) struct RoundRobin {
 
 impl RoundRobin {
     fn next(&self) -> u32 {
-        self.round_robin.replace(self.round_robin.get().wrapping_add(1))
+        self.round_robin
+            .replace(self.round_robin.get().wrapping_add(1))
     }
 }
 
@@ -40,13 +41,20 @@ pub(crate) fn choose<'a>(
     let among = |takes: &dyn Fn(&Upstream) -> bool| {
         table.tiers(selection, ip).find_map(|tier| {
             let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
-            let left = upstreams.filter(|upstream| !tried.contains(&upstream.name) && takes(upstream));
+            let left =
+                upstreams.filter(|upstream| !tried.contains(&upstream.name) && takes(upstream));
             let chosen = one_of(left.clone(), selection, client, turns)?;
             // A hash promises the same upstream, so its requests wait.
             if has_room(chosen) || selection.balance == Balance::IpHash {
                 return Some(chosen);
             }
-            one_of(left.filter(|upstream| has_room(upstream)), selection, client, turns).or(Some(chosen))
+            one_of(
+                left.filter(|upstream| has_room(upstream)),
+                selection,
+                client,
+                turns,
+            )
+            .or(Some(chosen))
         })
     };
     if !table.ejects() {
@@ -56,7 +64,10 @@ pub(crate) fn choose<'a>(
 }
 
 fn has_room(upstream: &Upstream) -> bool {
-    upstream.slots.as_ref().is_none_or(|(_, slots)| slots.available_permits() > 0)
+    upstream
+        .slots
+        .as_ref()
+        .is_none_or(|(_, slots)| slots.available_permits() > 0)
 }
 
 fn one_of<'a>(
@@ -66,8 +77,10 @@ fn one_of<'a>(
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
     // Fast path: usually all weights are equal and no upstream is in slow start.
-    let alike =
-        !selection.is_uneven && left.clone().all(|upstream| upstream.load.slow_start_state.share().is_none());
+    let alike = !selection.is_uneven
+        && left
+            .clone()
+            .all(|upstream| upstream.load.slow_start_state.share().is_none());
     match selection.balance {
         Balance::First => left.clone().next(),
         Balance::IpHash if alike => by_hash(left, client),
@@ -80,7 +93,8 @@ fn one_of<'a>(
         Balance::LeastConn => {
             // The fewest connections relative to weight. Cross-multiplication avoids a division.
             left.min_by(|one, other| {
-                let burden = |upstream: &Upstream| f64::from(upstream.load.open.load(Ordering::Relaxed) + 1);
+                let burden =
+                    |upstream: &Upstream| f64::from(upstream.load.open.load(Ordering::Relaxed) + 1);
                 let of = |one: &Upstream, other: &Upstream| burden(one) * share(other);
                 of(one, other).total_cmp(&of(other, one))
             })
@@ -104,7 +118,11 @@ pub(crate) fn upstream_for_room<'a>(
     let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
     if route.selection.is_uneven {
         // Ignores slow start, because its state differs from node to node.
-        return rendezvous::choose_weighted(upstreams, |upstream| address_and_weight(upstream), &room.0);
+        return rendezvous::choose_weighted(
+            upstreams,
+            |upstream| address_and_weight(upstream),
+            &room.0,
+        );
     }
     by_hash(upstreams, &room.0)
 }
@@ -120,13 +138,16 @@ fn by_weighted_hash<'a>(
     key: &[u8],
 ) -> Option<&'a Upstream> {
     let warm = candidates.clone().filter(|upstream| {
-        let Some(share) = upstream.load.slow_start_state.share() else { return true };
+        let Some(share) = upstream.load.slow_start_state.share() else {
+            return true;
+        };
         // Use a hash independent of the choosing hash, or high-scoring keys would be admitted first.
         let part = rendezvous::score(upstream.name.as_str(), key);
         rendezvous::fraction(part) < share
     });
-    rendezvous::choose_weighted(warm, |upstream| address_and_weight(upstream), key)
-        .or_else(|| rendezvous::choose_weighted(candidates, |upstream| address_and_weight(upstream), key))
+    rendezvous::choose_weighted(warm, |upstream| address_and_weight(upstream), key).or_else(|| {
+        rendezvous::choose_weighted(candidates, |upstream| address_and_weight(upstream), key)
+    })
 }
 
 fn address_and_weight(upstream: &Upstream) -> (&str, u32) {

@@ -36,10 +36,14 @@ fn remedy(address: SocketAddr, source: &io::Error) -> String {
             )
         }
         io::ErrorKind::AddrNotAvailable => {
-            format!("this host has no address {}: choose one that `ip address` shows", address.ip())
+            format!(
+                "this host has no address {}: choose one that `ip address` shows",
+                address.ip()
+            )
         }
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need root or CAP_NET_BIND_SERVICE: grant it, or choose another port".to_owned()
+            "ports below 1024 need root or CAP_NET_BIND_SERVICE: grant it, or choose another port"
+                .to_owned()
         }
         _ => "choose another address or port in the node's `http`".to_owned(),
     }

@@ -122,7 +122,10 @@ impl Exchange {
 
     pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
         let table = Arc::clone(&self.table);
-        let mut guard = AbandonGuard { exchange: &mut self, has_ended: false };
+        let mut guard = AbandonGuard {
+            exchange: &mut self,
+            has_ended: false,
+        };
         let mut answered = guard.exchange.exchange(&table).await;
         if answered.is_err()
             && let Some(newer) = guard.exchange.table_for_retry()
@@ -134,23 +137,42 @@ impl Exchange {
         // Interim responses must be written before hyper gets the final one.
         poll_fn(|_| self.attached.waiting.outbox.poll_flushed()).await;
         let is_page_view = answered.is_err() && is_page_view(&self.request);
-        let Self { route, mut attached, mut finish, .. } = *self;
+        let Self {
+            route,
+            mut attached,
+            mut finish,
+            ..
+        } = *self;
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
                 let silence = table.routes[route].body_idle_timeout;
-                let mut response = response.map(|()| ResponseBody::upstream(from, silence, attached));
-                if silence == streams::DEFAULT_TIMEOUT && streams::may_be_quiet(response.headers()) {
+                let mut response =
+                    response.map(|()| ResponseBody::upstream(from, silence, attached));
+                if silence == streams::DEFAULT_TIMEOUT && streams::may_be_quiet(response.headers())
+                {
                     response.body_mut().allow_silence();
                 }
                 response
             }
             Err(problem) => {
-                if let Some((key, outcome)) = finish.outcome_key.take().zip(Outcome::of_error(&problem)) {
+                if let Some((key, outcome)) =
+                    finish.outcome_key.take().zip(Outcome::of_error(&problem))
+                {
                     finish.core.outcomes.record(key, outcome);
                 }
                 attached.log_error(&problem);
-                let error = if is_page_view { error_page::built_in(&problem) } else { problem.answer() };
-                Box::pin(error_page::respond(&finish.core, &table.routes[route], error, attached)).await
+                let error = if is_page_view {
+                    error_page::built_in(&problem)
+                } else {
+                    problem.answer()
+                };
+                Box::pin(error_page::respond(
+                    &finish.core,
+                    &table.routes[route],
+                    error,
+                    attached,
+                ))
+                .await
             }
         };
         finish.finish(&table, response)
@@ -158,8 +180,11 @@ impl Exchange {
 
     /// Returns the current table if a failed request can follow its room away from a lost upstream.
     fn table_for_retry(&self) -> Option<Arc<RoutingTable>> {
-        let is_given_up =
-            self.attached.upstream.as_ref().is_some_and(|opened| *opened.load.given_up.borrow());
+        let is_given_up = self
+            .attached
+            .upstream
+            .as_ref()
+            .is_some_and(|opened| *opened.load.given_up.borrow());
         let table = (is_given_up && self.request.room.is_some() && self.is_repeatable())
             .then(|| self.finish.core.table())?;
         (table.routes.get(self.route)?.name == self.table.routes[self.route].name).then_some(table)
@@ -176,7 +201,11 @@ impl Exchange {
         core.retries.deposit(table.limits.retry_percent, self.began);
         let mut tried: Vec<UpstreamName> = Vec::new();
         // The room lookup does not count towards the upstream's time.
-        let mut asked_at = if fixed.is_some() { Instant::now() } else { self.began };
+        let mut asked_at = if fixed.is_some() {
+            Instant::now()
+        } else {
+            self.began
+        };
         while tried.len() < ATTEMPTS_MAX {
             let next = if let Some(fixed) = fixed.take() {
                 fixed
@@ -184,10 +213,23 @@ impl Exchange {
                 // A room lives on one upstream. Trying another would split it.
                 return Err(RequestError::RoomUnavailable);
             } else {
-                let none =
-                    if tried.is_empty() { RequestError::NoUpstream } else { RequestError::Unreachable };
-                let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
-                let key = self.request.choice.as_ref().and_then(|choice| choice.hash_key.as_ref());
+                let none = if tried.is_empty() {
+                    RequestError::NoUpstream
+                } else {
+                    RequestError::Unreachable
+                };
+                let ip = self
+                    .finish
+                    .context
+                    .group
+                    .authority
+                    .as_ref()
+                    .map(|authority| authority.ip());
+                let key = self
+                    .request
+                    .choice
+                    .as_ref()
+                    .and_then(|choice| choice.hash_key.as_ref());
                 choose(
                     table,
                     &route.selection,
@@ -201,11 +243,17 @@ impl Exchange {
             self.attached.upstream = Some(next.load.open(false));
             self.has_failed.set(false);
             if let Some(key) = &mut self.finish.outcome_key {
-                key.scope = OutcomeScope::Requests { route: route.id, upstream: Some(next.id) };
+                key.scope = OutcomeScope::Requests {
+                    route: route.id,
+                    upstream: Some(next.id),
+                };
             }
             self.name_upstream(next);
-            if let Some(logged) =
-                self.attached.counting.as_mut().and_then(|counting| counting.logged.as_mut())
+            if let Some(logged) = self
+                .attached
+                .counting
+                .as_mut()
+                .and_then(|counting| counting.logged.as_mut())
             {
                 logged.0.upstream = Some(next.name.clone());
             }
@@ -240,7 +288,9 @@ impl Exchange {
                 // Ports are used up for one address at a time, so another upstream may work.
                 Err(error @ (AttemptError::Unreached | AttemptError::Shortage(_))) => {
                     match error {
-                        AttemptError::Shortage(LocalShortage::Ports) => core.monitor.count_port_shortage(),
+                        AttemptError::Shortage(LocalShortage::Ports) => {
+                            core.monitor.count_port_shortage()
+                        }
                         AttemptError::Shortage(LocalShortage::Descriptors) => {}
                         _ => self.record_failure(next),
                     }
@@ -264,12 +314,21 @@ impl Exchange {
     }
 
     /// Waits for a place within the upstream's `connections_max`.
-    async fn wait_for_slot(&mut self, route: &Route, upstream: &Upstream) -> Result<(), RequestError> {
+    async fn wait_for_slot(
+        &mut self,
+        route: &Route,
+        upstream: &Upstream,
+    ) -> Result<(), RequestError> {
         let (Some((_, slots)), Some(guard)) = (&upstream.slots, &mut self.attached.upstream) else {
             return Ok(());
         };
-        let slot = tokio::time::timeout(route.response_timeout, Arc::clone(slots).acquire_owned()).await;
-        guard.slot = Some(slot.ok().and_then(Result::ok).ok_or(RequestError::UpstreamFull)?);
+        let slot =
+            tokio::time::timeout(route.response_timeout, Arc::clone(slots).acquire_owned()).await;
+        guard.slot = Some(
+            slot.ok()
+                .and_then(Result::ok)
+                .ok_or(RequestError::UpstreamFull)?,
+        );
         Ok(())
     }
 
@@ -284,9 +343,15 @@ impl Exchange {
 
     /// Gives `{upstream}` in the header edits its value for the next attempt.
     fn name_upstream(&mut self, upstream: &Upstream) {
-        let Some(choice) = &mut self.request.choice else { return };
+        let Some(choice) = &mut self.request.choice else {
+            return;
+        };
         let address = upstream.target.authority();
-        choice.edit_headers(&self.table.routes[self.route], address, &mut self.request.headers);
+        choice.edit_headers(
+            &self.table.routes[self.route],
+            address,
+            &mut self.request.headers,
+        );
         if let Some((_, values)) = &mut self.finish.edits {
             values.set_upstream(address);
         }
@@ -299,7 +364,13 @@ impl Exchange {
         route: &'a Route,
         room: RoomKey,
     ) -> Result<&'a Upstream, RequestError> {
-        let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
+        let ip = self
+            .finish
+            .context
+            .group
+            .authority
+            .as_ref()
+            .map(|authority| authority.ip());
         RoomLookup {
             core: &self.finish.core,
             ip,
@@ -352,8 +423,11 @@ impl Exchange {
         let mut fresh = self.request.client.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
             let connection = if fresh {
-                let purpose =
-                    if self.request.client.is_some() { Purpose::Upgrade } else { Purpose::Requests };
+                let purpose = if self.request.client.is_some() {
+                    Purpose::Upgrade
+                } else {
+                    Purpose::Requests
+                };
                 Box::pin(pool.fresh(
                     Some(self.endpoints()),
                     &upstream.target,
@@ -375,13 +449,17 @@ impl Exchange {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(upstream = %upstream.name, %error, "upstream connection failed");
-                    return Err(error.shortage().map_or(AttemptError::Unreached, AttemptError::Shortage));
+                    return Err(error
+                        .shortage()
+                        .map_or(AttemptError::Unreached, AttemptError::Shortage));
                 }
             };
             // The time to connect does not count towards the upstream's time either.
             let asked_at = if reused { asked_at } else { Instant::now() };
             let answered = match sender {
-                Sender::Http1(connection) => self.send_http1(connection, route, upstream, asked_at).await,
+                Sender::Http1(connection) => {
+                    self.send_http1(connection, route, upstream, asked_at).await
+                }
                 Sender::Http2(shared) => Box::pin(self.send_http2(shared, route, upstream)).await,
             };
             let error = match answered {
@@ -408,8 +486,10 @@ impl Exchange {
                     pool.failed(&upstream.target);
                     // The kernel accepts connections for a dying process, and then resets them. An orderly close is not
                     // retried, because a request that crashes its upstream would crash the next one too.
-                    let is_reset =
-                        matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
+                    let is_reset = matches!(
+                        error.kind(),
+                        io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+                    );
                     let may_retry = is_reset && self.is_repeatable() && self.request.room.is_none();
                     return Err(if may_retry {
                         AttemptError::Unreached
@@ -438,32 +518,56 @@ impl Exchange {
         answered: UpstreamResponse,
         asked_at: Instant,
     ) -> Result<UpstreamResult, RequestError> {
-        let (core, status, now) = (&self.finish.core, answered.response.status(), Instant::now());
+        let (core, status, now) = (
+            &self.finish.core,
+            answered.response.status(),
+            Instant::now(),
+        );
         let duration = now.saturating_duration_since(asked_at);
-        if route.failure_rule.as_ref().is_some_and(|rule| rule.matches(status, self.waited(asked_at, now))) {
+        if route
+            .failure_rule
+            .as_ref()
+            .is_some_and(|rule| rule.matches(status, self.waited(asked_at, now)))
+        {
             self.record_failure(upstream);
         } else if !self.has_failed.get() {
             upstream.load.outlier_detector.record_success();
         }
-        let counts = RequestSample { status: status.as_u16(), duration, bytes_in: 0, bytes_out: 0 };
+        let counts = RequestSample {
+            status: status.as_u16(),
+            duration,
+            bytes_in: 0,
+            bytes_out: 0,
+        };
         upstream.tally.count(core.number, counts);
         if status != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(UpstreamResult::Answered(answered));
         }
         let UpstreamResponse { mut response, from } = answered;
         let agreed = response.headers().get(header::UPGRADE);
-        let kind = self.request.upgrade.filter(|kind| agreed.is_some_and(|to| self.has_requested(*kind, to)));
+        let kind = self
+            .request
+            .upgrade
+            .filter(|kind| agreed.is_some_and(|to| self.has_requested(*kind, to)));
         let (UpstreamBody::Http1(Some((connection, _))), Some(kind), Some(client)) =
             (from, kind, self.request.client.take())
         else {
             return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
         // Register the tunnel before checking the room, so that no move is missed between the two.
-        let mut tunnel =
-            Tunnel::of_upgrade(&self.finish, upstream, self.request.room, route.tunnel_idle_timeout, kind);
+        let mut tunnel = Tunnel::of_upgrade(
+            &self.finish,
+            upstream,
+            self.request.room,
+            route.tunnel_idle_timeout,
+            kind,
+        );
         if let Some(room) = self.request.room
             && !self.request.has_body
-            && core.rooms.remembered(room).is_some_and(|place| place != upstream.name)
+            && core
+                .rooms
+                .remembered(room)
+                .is_some_and(|place| place != upstream.name)
         {
             self.request.client = Some(client);
             return Ok(UpstreamResult::RoomMoved(room));
@@ -471,7 +575,10 @@ impl Exchange {
         tunnel.inherit(self.attached.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         headers::prepare_response(response.headers_mut(), true);
-        Ok(UpstreamResult::Answered(UpstreamResponse { response, from: UpstreamBody::Http1(None) }))
+        Ok(UpstreamResult::Answered(UpstreamResponse {
+            response,
+            from: UpstreamBody::Http1(None),
+        }))
     }
 
     /// Whether the request asked for an upgrade to this protocol.
@@ -479,9 +586,12 @@ impl Exchange {
         let is = |requested: &[u8]| protocol.as_bytes().eq_ignore_ascii_case(requested);
         match kind {
             UpgradeKind::WebSocket => is(b"websocket"),
-            UpgradeKind::Opaque => {
-                self.request.headers.to_map().get(header::UPGRADE).is_some_and(|sent| is(sent.as_bytes()))
-            }
+            UpgradeKind::Opaque => self
+                .request
+                .headers
+                .to_map()
+                .get(header::UPGRADE)
+                .is_some_and(|sent| is(sent.as_bytes())),
         }
     }
 }

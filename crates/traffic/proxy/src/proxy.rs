@@ -88,18 +88,34 @@ struct FloatingGroups {
 
 impl Proxy {
     /// Starts the threads and listeners. No request is routed until a state is published.
-    pub fn start(mut options: ProxyOptions, rooms: Arc<dyn RoomDirectory>) -> Result<Self, ProxyError> {
+    pub fn start(
+        mut options: ProxyOptions,
+        rooms: Arc<dyn RoomDirectory>,
+    ) -> Result<Self, ProxyError> {
         let count = options.cores.max(1);
         let of = |addresses: &[SocketAddr], scheme| {
-            addresses.iter().map(move |at| (scheme, *at)).collect::<Vec<_>>()
+            addresses
+                .iter()
+                .map(move |at| (scheme, *at))
+                .collect::<Vec<_>>()
         };
-        let own = [of(&options.own, Scheme::Http), of(&options.own_tls, Scheme::Https)].concat();
+        let own = [
+            of(&options.own, Scheme::Http),
+            of(&options.own_tls, Scheme::Https),
+        ]
+        .concat();
         let mut listeners = listeners(&own, count)?;
-        let address_listeners = listeners.iter().flatten().map(|(_, listener)| listener.try_clone());
+        let address_listeners = listeners
+            .iter()
+            .flatten()
+            .map(|(_, listener)| listener.try_clone());
         let address_listeners = address_listeners.collect::<Result<Vec<_>, _>>()?;
         let tls = Arc::new(Tls::start(options.key_directory.clone())?);
         let open = |path: &PathBuf| {
-            AccessLog::start(path).map_err(|source| ProxyError::AccessLog { path: path.clone(), source })
+            AccessLog::start(path).map_err(|source| ProxyError::AccessLog {
+                path: path.clone(),
+                source,
+            })
         };
         let access_log = options.access_log.as_ref().map(open).transpose()?;
         options.private_paths = crate::respond::files::real_paths(&options.private_paths);
@@ -109,7 +125,11 @@ impl Proxy {
         let (own, live) = (Group::new(None), Arc::new(LiveRooms::default()));
         let (sids, outcomes) = (Arc::<SidTable>::default(), Arc::<OutcomeMonitor>::default());
         let admission = Admission::new(Descriptors::now());
-        let (no_more, open, stop) = (CancellationToken::new(), TaskTracker::new(), CancellationToken::new());
+        let (no_more, open, stop) = (
+            CancellationToken::new(),
+            TaskTracker::new(),
+            CancellationToken::new(),
+        );
         let (cores, receivers) = Cores::new(count);
         for (number, given) in receivers.into_iter().enumerate() {
             let start = WorkerConfig {
@@ -133,11 +153,13 @@ impl Proxy {
                 open: open.token(),
                 stop: stop.clone(),
             };
-            std::thread::Builder::new().name(format!("proxy-{number}")).spawn(move || {
-                if let Err(error) = worker::run(start) {
-                    tracing::error!(%error, "proxy worker thread failed");
-                }
-            })?;
+            std::thread::Builder::new()
+                .name(format!("proxy-{number}"))
+                .spawn(move || {
+                    if let Err(error) = worker::run(start) {
+                        tracing::error!(%error, "proxy worker thread failed");
+                    }
+                })?;
         }
         let floating = Mutex::default();
         let (address_listeners, connections) = (Mutex::new(address_listeners), Arc::default());
@@ -154,7 +176,10 @@ impl Proxy {
             passwords,
             tls,
             reviews: Mutex::default(),
-            stats: TableStats { cores: count, ..TableStats::default() },
+            stats: TableStats {
+                cores: count,
+                ..TableStats::default()
+            },
             connections,
             clients: LastClients::default(),
             address_listeners,
@@ -162,12 +187,17 @@ impl Proxy {
             open,
             stop,
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Self {
+            inner: Arc::new(inner),
+        })
     }
 
     /// The upstream to which this node carries a room's tunnels, or a Socket.IO session.
     pub fn upstream_in_use(&self, key: RoomKey) -> Option<UpstreamName> {
-        self.inner.live.upstream_of(key).or_else(|| self.inner.sids.get(key))
+        self.inner
+            .live
+            .upstream_of(key)
+            .or_else(|| self.inner.sids.get(key))
     }
 
     fn floating(&self) -> MutexGuard<'_, FloatingGroups> {
@@ -218,7 +248,11 @@ impl Proxy {
     pub fn served(&self) -> Vec<(FloatingIpName, Token)> {
         let floating = self.floating();
         let held = floating.groups.iter().filter_map(|(ip, groups)| {
-            let authority = groups.keepable.authority.as_ref().filter(|authority| authority.holds())?;
+            let authority = groups
+                .keepable
+                .authority
+                .as_ref()
+                .filter(|authority| authority.holds())?;
             Some((ip.clone(), authority.token()))
         });
         held.collect()

@@ -114,7 +114,12 @@ pub(crate) struct Tunnel {
 
 impl Tunnel {
     fn new(context: &Context, upstream: &Upstream, idle: Duration) -> Self {
-        context.waiting.memory.state.is_tunnel.store(true, Ordering::Relaxed);
+        context
+            .waiting
+            .memory
+            .state
+            .is_tunnel
+            .store(true, Ordering::Relaxed);
         Self {
             _work: context.place.permit.share.begin(Work::Tunnel),
             is_websocket: false,
@@ -133,7 +138,12 @@ impl Tunnel {
 
     /// Creates the tunnel that follows an HTTP request.
     pub(crate) fn of_upgrade(
-        ResponseFinalizer { core, context, outcome_key, .. }: &ResponseFinalizer,
+        ResponseFinalizer {
+            core,
+            context,
+            outcome_key,
+            ..
+        }: &ResponseFinalizer,
         upstream: &Upstream,
         room: Option<RoomKey>,
         idle: Duration,
@@ -154,7 +164,10 @@ impl Tunnel {
     }
 
     /// Copies bytes until the tunnel ends.
-    #[allow(clippy::manual_async_fn, reason = "the future must not store its arguments twice")]
+    #[allow(
+        clippy::manual_async_fn,
+        reason = "the future must not store its arguments twice"
+    )]
     pub(crate) fn run(
         mut self,
         client: OnUpgrade,
@@ -162,7 +175,9 @@ impl Tunnel {
     ) -> impl Future<Output = ()> {
         // An `async fn` would store its arguments twice, for as long as the tunnel is open.
         async move {
-            let Some(mut copy) = Box::pin(self.connect(client, upstream)).await else { return };
+            let Some(mut copy) = Box::pin(self.connect(client, upstream)).await else {
+                return;
+            };
             let ended = self.relay(&mut copy).await;
             drop(copy); // close both sockets before they stop counting
             ended.count();
@@ -170,7 +185,11 @@ impl Tunnel {
     }
 
     /// Waits for the upgrade of the client's connection.
-    async fn connect(&mut self, client: OnUpgrade, upstream: Box<Http1Connection>) -> Option<Relay> {
+    async fn connect(
+        &mut self,
+        client: OnUpgrade,
+        upstream: Box<Http1Connection>,
+    ) -> Option<Relay> {
         let upgraded = async { Some((upstream.into_upgraded().await?, client.await.ok()?)) };
         let ((upstream, from_upstream), client) = tokio::select! {
             biased;
@@ -182,7 +201,11 @@ impl Tunnel {
             tracing::error!("upgrade on an unknown connection type");
             return None;
         };
-        Some(Relay::new(self, io.into_inner().into_parts(read_buf), (upstream, from_upstream)))
+        Some(Relay::new(
+            self,
+            io.into_inner().into_parts(read_buf),
+            (upstream, from_upstream),
+        ))
     }
 
     /// Copies bytes, and then sends the close frame that the reason for the end requires.
@@ -211,7 +234,10 @@ impl Tunnel {
             return EndReason::UpstreamLost; // given up during the handshake
         }
         loop {
-            let idle_at = Instant::now() + self.idle.saturating_sub(coarse_now().saturating_sub(copy.active));
+            let idle_at = Instant::now()
+                + self
+                    .idle
+                    .saturating_sub(coarse_now().saturating_sub(copy.active));
             let wake_at = leave_at.map_or(idle_at, |leave_at: Instant| leave_at.min(idle_at));
             let event = {
                 let event = pin!(async {
@@ -239,7 +265,9 @@ impl Tunnel {
                         return ended;
                     }
                 }
-                Event::Upstream if *self.given_up.borrow_and_update() => return EndReason::UpstreamLost,
+                Event::Upstream if *self.given_up.borrow_and_update() => {
+                    return EndReason::UpstreamLost;
+                }
                 Event::Upstream => copy.load.loss.follow_doubt(&copy.upstream),
                 Event::Ended(ended) => return ended,
                 Event::Look => {

@@ -27,7 +27,11 @@ const READ_BYTES: usize = 16 * 1024;
 const TOGETHER_BYTES: usize = 16 * 1024;
 
 /// Serves a client until it disconnects.
-pub(crate) async fn serve((from, to): (ClientReader, ClientWriter), lanes: Rc<ServerConnections>, id: u64) {
+pub(crate) async fn serve(
+    (from, to): (ClientReader, ClientWriter),
+    lanes: Rc<ServerConnections>,
+    id: u64,
+) {
     let outbox = Rc::new(Outbox::new(to));
     let mut client = Client {
         from,
@@ -77,10 +81,15 @@ impl Client {
                     continue;
                 }
             }
-            self.outbox.register_waker(cx.waker(), self.ended || !self.has_room());
+            self.outbox
+                .register_waker(cx.waker(), self.ended || !self.has_room());
             if self.ended {
                 let is_done = self.outbox.open() == 0 && self.outbox.waiting() == 0;
-                return if is_done { Poll::Ready(()) } else { Poll::Pending };
+                return if is_done {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                };
             }
             if !self.has_room() {
                 return Poll::Pending;
@@ -105,14 +114,19 @@ impl Client {
 
     /// Processes all buffered commands. One read may slightly exceed the limit of unanswered commands.
     fn take_all(&mut self) {
-        let mut together = CommandBatch { came: Instant::now(), bytes: 0, commands: 0 };
+        let mut together = CommandBatch {
+            came: Instant::now(),
+            bytes: 0,
+            commands: 0,
+        };
         while !self.ended && self.held.is_none() {
             match self.take_next(&mut together) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(RespError(problem)) => {
                     self.submit_batch(&mut together);
-                    self.dispatcher.reject(&format!("Protocol error: {problem}"));
+                    self.dispatcher
+                        .reject(&format!("Protocol error: {problem}"));
                     self.ended = true;
                 }
             }
@@ -123,9 +137,14 @@ impl Client {
     /// Processes the next command, if it is complete.
     fn take_next(&mut self, together: &mut CommandBatch) -> Result<bool, RespError> {
         let rest = &self.input[together.bytes..];
-        if !self.too_large && self.scanner.is_new() && rest.first().is_some_and(|first| *first != b'*') {
+        if !self.too_large
+            && self.scanner.is_new()
+            && rest.first().is_some_and(|first| *first != b'*')
+        {
             self.submit_batch(together);
-            let Some(message) = self.next_line()? else { return Ok(false) };
+            let Some(message) = self.next_line()? else {
+                return Ok(false);
+            };
             let way = classify(CommandArguments::of(&message));
             self.take(message, way, together.came);
             return Ok(true);
@@ -163,7 +182,10 @@ impl Client {
     fn submit_batch(&mut self, together: &mut CommandBatch) {
         let commands = std::mem::take(&mut together.commands);
         if commands > 0 {
-            let message = self.input.split_to(std::mem::take(&mut together.bytes)).freeze();
+            let message = self
+                .input
+                .split_to(std::mem::take(&mut together.bytes))
+                .freeze();
             self.dispatcher.server.submit(Request::new(
                 message,
                 commands,
@@ -182,14 +204,18 @@ impl Client {
         };
         let text = self.input.split_to(end + 1);
         if text.contains(&b'"') || text.contains(&b'\'') {
-            return Err(RespError("quotes in inline commands are not supported; send an array"));
+            return Err(RespError(
+                "quotes in inline commands are not supported; send an array",
+            ));
         }
-        let words: Vec<_> = text[..].split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+        let words: Vec<_> = text[..]
+            .split(u8::is_ascii_whitespace)
+            .filter(|word| !word.is_empty())
+            .collect();
         // Reject cross-protocol requests from a browser, as Redis does.
-        if words
-            .first()
-            .is_some_and(|word| word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:"))
-        {
+        if words.first().is_some_and(|word| {
+            word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
+        }) {
             tracing::warn!(
                 "connection closed: it sent HTTP, possibly a cross-protocol attack through a browser"
             );

@@ -61,10 +61,15 @@ pub(crate) enum TransactionCommand {
 const NAME_LENGTH_MAX: usize = 20;
 
 /// Classifies a command from its arguments, the first of which is its name.
-#[allow(clippy::match_same_arms, reason = "questions and changes are listed apart")]
+#[allow(
+    clippy::match_same_arms,
+    reason = "questions and changes are listed apart"
+)]
 pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     let mut upper = [0; NAME_LENGTH_MAX];
-    let Some(name) = arguments.next() else { return CommandClass::Nothing };
+    let Some(name) = arguments.next() else {
+        return CommandClass::Nothing;
+    };
     if name.len() > NAME_LENGTH_MAX {
         return CommandClass::Once;
     }
@@ -72,31 +77,35 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     upper.copy_from_slice(name);
     upper.make_ascii_uppercase();
     match &*upper {
-        b"GET" | b"MGET" | b"EXISTS" | b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME" | b"TYPE"
-        | b"STRLEN" | b"GETRANGE" | b"SCAN" | b"KEYS" | b"DBSIZE" | b"RANDOMKEY" | b"HGET" | b"HMGET"
-        | b"HGETALL" | b"HEXISTS" | b"HLEN" | b"HKEYS" | b"HVALS" | b"HSCAN" | b"HSTRLEN" | b"SMEMBERS"
-        | b"SISMEMBER" | b"SMISMEMBER" | b"SCARD" | b"SSCAN" | b"ZSCORE" | b"ZMSCORE" | b"ZCARD"
-        | b"ZCOUNT" | b"ZRANGE" | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN"
-        | b"LLEN" | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
-        | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" | b"SINTER" | b"SUNION" | b"SDIFF"
-        | b"SINTERCARD" | b"SRANDMEMBER" | b"HRANDFIELD" | b"LPOS" | b"SORT_RO" | b"LCS" | b"SUBSTR" => {
-            CommandClass::Repeatable
-        }
+        b"GET" | b"MGET" | b"EXISTS" | b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME"
+        | b"TYPE" | b"STRLEN" | b"GETRANGE" | b"SCAN" | b"KEYS" | b"DBSIZE" | b"RANDOMKEY"
+        | b"HGET" | b"HMGET" | b"HGETALL" | b"HEXISTS" | b"HLEN" | b"HKEYS" | b"HVALS"
+        | b"HSCAN" | b"HSTRLEN" | b"SMEMBERS" | b"SISMEMBER" | b"SMISMEMBER" | b"SCARD"
+        | b"SSCAN" | b"ZSCORE" | b"ZMSCORE" | b"ZCARD" | b"ZCOUNT" | b"ZRANGE"
+        | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN" | b"LLEN"
+        | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
+        | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" | b"SINTER" | b"SUNION"
+        | b"SDIFF" | b"SINTERCARD" | b"SRANDMEMBER" | b"HRANDFIELD" | b"LPOS" | b"SORT_RO"
+        | b"LCS" | b"SUBSTR" => CommandClass::Repeatable,
         // Some options change the reply or the effect of a repetition.
         b"SET" => classify_set(arguments),
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
             CommandClass::Once
         }
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
-        | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL" | b"ZREMRANGEBYSCORE"
-        | b"SETRANGE" => CommandClass::Repeatable,
+        | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL"
+        | b"ZREMRANGEBYSCORE" | b"SETRANGE" => CommandClass::Repeatable,
         // Programs claim work by the replies of these.
         b"SADD" | b"SREM" | b"ZREM" | b"SETBIT" => CommandClass::Once,
         b"EVAL" | b"EVAL_RO" => CommandClass::DefinesScript { at: 1, once: true },
         b"EVALSHA" | b"EVALSHA_RO" => CommandClass::CallsScript,
-        b"SCRIPT" if is_next(&arguments, "LOAD") => CommandClass::DefinesScript { at: 2, once: false },
+        b"SCRIPT" if is_next(&arguments, "LOAD") => {
+            CommandClass::DefinesScript { at: 2, once: false }
+        }
         b"SCRIPT" if is_next(&arguments, "EXISTS") => CommandClass::Repeatable,
-        b"FUNCTION" if is_next(&arguments, "LOAD") || is_next(&arguments, "LIST") => CommandClass::Once,
+        b"FUNCTION" if is_next(&arguments, "LOAD") || is_next(&arguments, "LIST") => {
+            CommandClass::Once
+        }
         b"PUBLISH" | b"SPUBLISH" => CommandClass::Publish,
         b"AUTH" => CommandClass::Here(LocalCommand::Auth),
         b"CLIENT" => CommandClass::Here(LocalCommand::Client),
@@ -119,20 +128,26 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"PUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Pattern),
         b"SUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Shard),
         b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BZPOPMIN" | b"BZPOPMAX" => {
-            CommandClass::Blocking { time: blocking_time(arguments.last(), 1.0), once: true }
+            CommandClass::Blocking {
+                time: blocking_time(arguments.last(), 1.0),
+                once: true,
+            }
         }
-        b"BLMPOP" | b"BZMPOP" => {
-            CommandClass::Blocking { time: blocking_time(arguments.next(), 1.0), once: true }
-        }
+        b"BLMPOP" | b"BZMPOP" => CommandClass::Blocking {
+            time: blocking_time(arguments.next(), 1.0),
+            once: true,
+        },
         b"XREAD" => classify_stream_read(arguments, false),
         b"XREADGROUP" => classify_stream_read(arguments, true),
-        b"WAIT" | b"WAITAOF" => CommandClass::Refused("it counts the writes of one connection to one server"),
+        b"WAIT" | b"WAITAOF" => {
+            CommandClass::Refused("it counts the writes of one connection to one server")
+        }
         b"POST" | b"HOST:" => CommandClass::Refused("this is not HTTP"),
         b"ACL" | b"BGREWRITEAOF" | b"BGSAVE" | b"CLUSTER" | b"CONFIG" | b"DEBUG" | b"FAILOVER"
-        | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE" | b"MONITOR"
-        | b"PSYNC" | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF" | b"ROLE" | b"SAVE"
-        | b"SCRIPT" | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC" | b"ASKING"
-        | b"PFDEBUG" | b"PFSELFTEST" | b"SFLUSH" | b"TRIMSLOTS" => {
+        | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE"
+        | b"MONITOR" | b"PSYNC" | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF"
+        | b"ROLE" | b"SAVE" | b"SCRIPT" | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB"
+        | b"SYNC" | b"ASKING" | b"PFDEBUG" | b"PFSELFTEST" | b"SFLUSH" | b"TRIMSLOTS" => {
             CommandClass::Refused("send it directly to the Redis server")
         }
         _ => CommandClass::Once,
@@ -140,7 +155,10 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
 }
 
 fn is_next(arguments: &CommandArguments<'_>, word: &str) -> bool {
-    arguments.clone().next().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
+    arguments
+        .clone()
+        .next()
+        .is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// Reads a timeout in units of `seconds`. Zero stands for no limit, and the server rejects an invalid one at once.
@@ -155,25 +173,38 @@ fn blocking_time(timeout: Option<&[u8]>, seconds: f64) -> Duration {
 /// Classifies `XREAD` or `XREADGROUP`, which block only with the option `BLOCK`.
 fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandClass {
     let mut options = arguments;
-    while let Some(option) = options.next().filter(|option| !option.eq_ignore_ascii_case(b"STREAMS")) {
+    while let Some(option) = options
+        .next()
+        .filter(|option| !option.eq_ignore_ascii_case(b"STREAMS"))
+    {
         if option.eq_ignore_ascii_case(b"BLOCK") {
             let time = blocking_time(options.next(), 0.001);
             // A repeated `$` would mean a later end of the stream, and skip the entries in between.
-            return CommandClass::Blocking { time, once: once || options.any(|word| word == b"$") };
+            return CommandClass::Blocking {
+                time,
+                once: once || options.any(|word| word == b"$"),
+            };
         }
         if option.eq_ignore_ascii_case(b"GROUP") {
             options.nth(1);
         }
     }
-    if once { CommandClass::Once } else { CommandClass::Repeatable }
+    if once {
+        CommandClass::Once
+    } else {
+        CommandClass::Repeatable
+    }
 }
 
 /// Classifies `SET key value [OPTION]...`. An unknown option may be a condition, as `IFEQ` of newer servers is.
 fn classify_set(arguments: CommandArguments<'_>) -> CommandClass {
     let mut options = arguments.skip(2);
     while let Some(option) = options.next() {
-        let is_one_of =
-            |names: &[&str]| names.iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()));
+        let is_one_of = |names: &[&str]| {
+            names
+                .iter()
+                .any(|name| option.eq_ignore_ascii_case(name.as_bytes()))
+        };
         if is_one_of(&["EX", "PX", "EXAT", "PXAT"]) {
             options.next();
         } else if !is_one_of(&["XX", "KEEPTTL"]) {
@@ -213,9 +244,13 @@ mod tests {
         for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT"] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
-        for line in
-            ["SET a b IFEQ c", "SET a b EX 5 IFNE ex", "SET a b LATER", "SDIFFSTORE a b a", "LMPOP 1 a LEFT"]
-        {
+        for line in [
+            "SET a b IFEQ c",
+            "SET a b EX 5 IFNE ex",
+            "SET a b LATER",
+            "SDIFFSTORE a b a",
+            "LMPOP 1 a LEFT",
+        ] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
         assert_eq!(of("SET a b xx PXAT 5 KEEPTTL"), CommandClass::Repeatable);
@@ -225,12 +260,27 @@ mod tests {
 
     #[test]
     fn a_blocking_command_has_its_time() {
-        let blocking = |millis, once| CommandClass::Blocking { time: Duration::from_millis(millis), once };
+        let blocking = |millis, once| CommandClass::Blocking {
+            time: Duration::from_millis(millis),
+            once,
+        };
         assert_eq!(of("BLPOP a b 1.5"), blocking(1_500, true));
         assert_eq!(of("BZMPOP 2 1 a MIN"), blocking(2_000, true));
-        assert_eq!(of("XREAD COUNT 9 block 250 STREAMS a 0"), blocking(250, false));
-        assert_eq!(of("BRPOP a 0"), CommandClass::Blocking { time: Duration::MAX, once: true });
-        assert_eq!(of("XREADGROUP GROUP streams block BLOCK 500 STREAMS a >"), blocking(500, true));
+        assert_eq!(
+            of("XREAD COUNT 9 block 250 STREAMS a 0"),
+            blocking(250, false)
+        );
+        assert_eq!(
+            of("BRPOP a 0"),
+            CommandClass::Blocking {
+                time: Duration::MAX,
+                once: true
+            }
+        );
+        assert_eq!(
+            of("XREADGROUP GROUP streams block BLOCK 500 STREAMS a >"),
+            blocking(500, true)
+        );
         assert_eq!(of("XREAD BLOCK 250 STREAMS a b 0 $"), blocking(250, true));
         assert_eq!(of("SADD claimed job"), CommandClass::Once);
         assert_eq!(of("XREAD STREAMS block 0"), CommandClass::Repeatable);
@@ -238,12 +288,21 @@ mod tests {
 
     #[test]
     fn commands_that_affect_the_shared_connection_are_refused() {
-        for line in ["MONITOR", "SCRIPT FLUSH", "WAIT 1 0", "CONFIG GET save", "SHUTDOWN", "REPLICAOF no one"]
-        {
+        for line in [
+            "MONITOR",
+            "SCRIPT FLUSH",
+            "WAIT 1 0",
+            "CONFIG GET save",
+            "SHUTDOWN",
+            "REPLICAOF no one",
+        ] {
             assert!(matches!(of(line), CommandClass::Refused(_)), "{line}");
         }
         assert_eq!(of("NOSUCH"), CommandClass::Once);
         assert_eq!(of("AVERYLONGNAMETHATNOCOMMANDHAS"), CommandClass::Once);
-        assert_eq!(classify(CommandArguments::of(b"*0\r\n")), CommandClass::Nothing);
+        assert_eq!(
+            classify(CommandArguments::of(b"*0\r\n")),
+            CommandClass::Nothing
+        );
     }
 }

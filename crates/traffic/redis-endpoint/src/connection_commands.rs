@@ -23,11 +23,18 @@ pub(crate) struct ClientSession {
 
 impl ClientSession {
     pub(crate) fn new(id: u64) -> Self {
-        Self { id, ..Self::default() }
+        Self {
+            id,
+            ..Self::default()
+        }
     }
 
     /// Returns the reply to a local command.
-    pub(crate) fn answer(&mut self, here: LocalCommand, mut arguments: CommandArguments<'_>) -> Vec<u8> {
+    pub(crate) fn answer(
+        &mut self,
+        here: LocalCommand,
+        mut arguments: CommandArguments<'_>,
+    ) -> Vec<u8> {
         arguments.next();
         let words: Vec<_> = arguments.collect();
         match (here, &words[..]) {
@@ -37,8 +44,12 @@ impl ClientSession {
             (LocalCommand::Auth, [_] | [_, _]) => ok(),
             (LocalCommand::Select, [index]) => self.select(index),
             (LocalCommand::Hello, options) => self.hello(options),
-            (LocalCommand::Client, [what, rest @ ..]) => self.client(&what.to_ascii_uppercase(), rest),
-            (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"COUNT") => b":0\r\n".to_vec(),
+            (LocalCommand::Client, [what, rest @ ..]) => {
+                self.client(&what.to_ascii_uppercase(), rest)
+            }
+            (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"COUNT") => {
+                b":0\r\n".to_vec()
+            }
             (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"DOCS") => {
                 self.protocol.map(0).into()
             }
@@ -56,8 +67,12 @@ impl ClientSession {
     }
 
     fn select(&mut self, index: &[u8]) -> Vec<u8> {
-        let index = std::str::from_utf8(index).ok().and_then(|index| index.parse::<i64>().ok());
-        let Some(index) = index else { return b"-ERR value is not an integer or out of range\r\n".to_vec() };
+        let index = std::str::from_utf8(index)
+            .ok()
+            .and_then(|index| index.parse::<i64>().ok());
+        let Some(index) = index else {
+            return b"-ERR value is not an integer or out of range\r\n".to_vec();
+        };
         match u8::try_from(index).ok().filter(|index| *index < DATABASES) {
             Some(index) => {
                 self.database = index;
@@ -90,7 +105,14 @@ impl ClientSession {
             }
             self.protocol = protocol;
         }
-        let (id, version) = (self.id, if self.protocol == Protocol::Resp2 { 2 } else { 3 });
+        let (id, version) = (
+            self.id,
+            if self.protocol == Protocol::Resp2 {
+                2
+            } else {
+                3
+            },
+        );
         let mut answer = self.protocol.map(7).into_bytes();
         for word in ["server", "redis", "version", VERSION, "proto"] {
             answer.extend(bulk(word.as_bytes()));
@@ -145,20 +167,37 @@ mod tests {
             "-NOPROTO unsupported protocol version\r\n"
         );
         let hello = execute(&mut guest, LocalCommand::Hello, "HELLO 3");
-        assert!(hello.starts_with("%7\r\n") && hello.contains("proto\r\n:3\r\n"), "{hello}");
-        assert_eq!(execute(&mut guest, LocalCommand::Client, "CLIENT GETNAME"), "_\r\n");
-        let hello = execute(&mut guest, LocalCommand::Hello, "HELLO 2 AUTH u p SETNAME a");
         assert!(
-            hello.starts_with("*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n") && hello.contains("\r\nid\r\n:7\r\n")
+            hello.starts_with("%7\r\n") && hello.contains("proto\r\n:3\r\n"),
+            "{hello}"
         );
-        assert_eq!(execute(&mut guest, LocalCommand::Client, "CLIENT GETNAME"), "$1\r\na\r\n");
+        assert_eq!(
+            execute(&mut guest, LocalCommand::Client, "CLIENT GETNAME"),
+            "_\r\n"
+        );
+        let hello = execute(
+            &mut guest,
+            LocalCommand::Hello,
+            "HELLO 2 AUTH u p SETNAME a",
+        );
+        assert!(
+            hello.starts_with("*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n")
+                && hello.contains("\r\nid\r\n:7\r\n")
+        );
+        assert_eq!(
+            execute(&mut guest, LocalCommand::Client, "CLIENT GETNAME"),
+            "$1\r\na\r\n"
+        );
         assert!(execute(&mut guest, LocalCommand::Hello, "HELLO x").starts_with("-ERR"));
     }
 
     #[test]
     fn the_database_is_the_clients_own() {
         let mut guest = ClientSession::default();
-        assert_eq!(execute(&mut guest, LocalCommand::Select, "SELECT 3"), "+OK\r\n");
+        assert_eq!(
+            execute(&mut guest, LocalCommand::Select, "SELECT 3"),
+            "+OK\r\n"
+        );
         assert_eq!(
             execute(&mut guest, LocalCommand::Select, "SELECT 16"),
             "-ERR DB index is out of range\r\n"

@@ -66,7 +66,9 @@ impl Dispatcher {
 
     /// In version 2, a subscribed connection accepts only a few commands.
     fn is_in_subscriber_mode(&self) -> bool {
-        self.subscriber.as_ref().is_some_and(Subscriber::is_subscribed)
+        self.subscriber
+            .as_ref()
+            .is_some_and(Subscriber::is_subscribed)
             && self.session.protocol == Protocol::Resp2
     }
 
@@ -76,11 +78,13 @@ impl Dispatcher {
         let changes_connection = match class {
             CommandClass::Here(LocalCommand::Hello | LocalCommand::Reset) => true,
             CommandClass::Here(LocalCommand::Select) => self.dedicated.is_some(),
-            CommandClass::Transaction(TransactionCommand::Watch) | CommandClass::Blocking { .. } => {
-                self.dedicated.is_none()
-            }
+            CommandClass::Transaction(TransactionCommand::Watch)
+            | CommandClass::Blocking { .. } => self.dedicated.is_none(),
             // A message must not be published before the same client's subscription has arrived.
-            CommandClass::Publish => self.subscriber.as_ref().is_some_and(Subscriber::has_pending),
+            CommandClass::Publish => self
+                .subscriber
+                .as_ref()
+                .is_some_and(Subscriber::has_pending),
             _ => false,
         };
         changes_connection && self.outbox.open() > 0
@@ -99,8 +103,8 @@ impl Dispatcher {
     /// Handles one command that is not part of a batch.
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, came: Instant) {
         use CommandClass::{
-            Blocking, CallsScript, DefinesScript, Here, Nothing, Once, Publish, Refused, Repeatable,
-            Subscribe, Unsubscribe,
+            Blocking, CallsScript, DefinesScript, Here, Nothing, Once, Publish, Refused,
+            Repeatable, Subscribe, Unsubscribe,
         };
         let name = || printable_name(CommandArguments::of(&message).next().unwrap_or_default());
         let is_subscribed = self.is_in_subscriber_mode();
@@ -150,8 +154,9 @@ impl Dispatcher {
     }
 
     fn subscriber(&mut self) -> &Subscriber {
-        self.subscriber
-            .get_or_insert_with(|| Subscriber::start(&self.servers, &self.outbox, self.session.protocol))
+        self.subscriber.get_or_insert_with(|| {
+            Subscriber::start(&self.servers, &self.outbox, self.session.protocol)
+        })
     }
 
     fn take_local(&mut self, command: LocalCommand, message: &[u8]) {
@@ -165,7 +170,9 @@ impl Dispatcher {
         }
         if is_reset || (database, protocol) != before {
             (self.server, self.dedicated) = (self.servers.of(database, protocol), None);
-            self.subscriber.iter().for_each(|subscriber| subscriber.set_protocol(protocol));
+            self.subscriber
+                .iter()
+                .for_each(|subscriber| subscriber.set_protocol(protocol));
             if self.watch != Watch::None {
                 self.watch = Watch::Lost;
             }
@@ -174,7 +181,9 @@ impl Dispatcher {
 
     fn take_transaction(&mut self, command: TransactionCommand, message: Bytes, came: Instant) {
         match (command, &mut self.transaction) {
-            (TransactionCommand::Multi, Some(_)) => self.answer(b"-ERR MULTI calls can not be nested\r\n"),
+            (TransactionCommand::Multi, Some(_)) => {
+                self.answer(b"-ERR MULTI calls can not be nested\r\n")
+            }
             (TransactionCommand::Watch, Some(_)) => {
                 self.answer(b"-ERR WATCH inside MULTI is not allowed\r\n");
             }
@@ -188,7 +197,9 @@ impl Dispatcher {
                 let reply = transaction.queue(&message);
                 self.answer(reply);
             }
-            (TransactionCommand::Unwatch | TransactionCommand::Discard, _) => self.discard(b"+OK\r\n", came),
+            (TransactionCommand::Unwatch | TransactionCommand::Discard, _) => {
+                self.discard(b"+OK\r\n", came)
+            }
             (TransactionCommand::Watch, None) => self.watch(message, came),
             (TransactionCommand::Exec, Some(_)) => self.exec(came),
         }
@@ -197,7 +208,9 @@ impl Dispatcher {
     fn dedicate(&mut self) {
         if self.dedicated.is_none() {
             let stop = CancellationToken::new();
-            self.server = self.servers.connect(self.session.database, self.session.protocol, &stop);
+            self.server = self
+                .servers
+                .connect(self.session.database, self.session.protocol, &stop);
             self.dedicated = Some(stop.drop_guard());
         }
     }
@@ -207,13 +220,17 @@ impl Dispatcher {
         if self.watch == Watch::None {
             self.watch = Watch::Since(self.server.disconnects());
         }
-        self.server.submit(Request::new(message, 1, false, came, &self.outbox));
+        self.server
+            .submit(Request::new(message, 1, false, came, &self.outbox));
     }
 
     fn exec(&mut self, came: Instant) {
         let protocol = self.session.protocol;
         let Some((block, hidden)) = self.transaction.take().and_then(Transaction::finish) else {
-            return self.discard(b"-EXECABORT Transaction discarded because of previous errors.\r\n", came);
+            return self.discard(
+                b"-EXECABORT Transaction discarded because of previous errors.\r\n",
+                came,
+            );
         };
         let watch = match self.watch {
             Watch::None => None,
@@ -222,14 +239,25 @@ impl Dispatcher {
             Watch::Since(_) | Watch::Lost => return self.discard(protocol.null_array(), came),
         };
         self.watch = Watch::None;
-        self.server.submit(Request::transaction(block, hidden, watch, came, &self.outbox));
+        self.server.submit(Request::transaction(
+            block,
+            hidden,
+            watch,
+            came,
+            &self.outbox,
+        ));
     }
 
     /// Ends the transaction and the watch.
     fn discard(&mut self, reply: &[u8], came: Instant) {
         self.transaction = None;
-        if std::mem::replace(&mut self.watch, Watch::None) != Watch::None && self.dedicated.is_some() {
-            self.server.submit(Request::without_reply(Bytes::from_static(b"*1\r\n$7\r\nUNWATCH\r\n"), came));
+        if std::mem::replace(&mut self.watch, Watch::None) != Watch::None
+            && self.dedicated.is_some()
+        {
+            self.server.submit(Request::without_reply(
+                Bytes::from_static(b"*1\r\n$7\r\nUNWATCH\r\n"),
+                came,
+            ));
         }
         self.answer(reply);
     }
@@ -237,5 +265,14 @@ impl Dispatcher {
 
 /// Truncates and sanitises a command name for use in a reply.
 fn printable_name(name: &[u8]) -> String {
-    name.iter().take(32).map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '?' }).collect()
+    name.iter()
+        .take(32)
+        .map(|byte| {
+            if byte.is_ascii_graphic() {
+                char::from(*byte)
+            } else {
+                '?'
+            }
+        })
+        .collect()
 }

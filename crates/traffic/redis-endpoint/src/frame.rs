@@ -22,22 +22,38 @@ pub(crate) enum Protocol {
 impl Protocol {
     /// A missing value.
     pub(crate) const fn null(self) -> &'static [u8] {
-        if matches!(self, Self::Resp2) { b"$-1\r\n" } else { b"_\r\n" }
+        if matches!(self, Self::Resp2) {
+            b"$-1\r\n"
+        } else {
+            b"_\r\n"
+        }
     }
 
     /// A missing array.
     pub(crate) const fn null_array(self) -> &'static [u8] {
-        if matches!(self, Self::Resp2) { b"*-1\r\n" } else { b"_\r\n" }
+        if matches!(self, Self::Resp2) {
+            b"*-1\r\n"
+        } else {
+            b"_\r\n"
+        }
     }
 
     /// First byte of a published message or a subscription's confirmation.
     pub(crate) const fn push(self) -> u8 {
-        if matches!(self, Self::Resp2) { b'*' } else { b'>' }
+        if matches!(self, Self::Resp2) {
+            b'*'
+        } else {
+            b'>'
+        }
     }
 
     /// The header of a map.
     pub(crate) fn map(self, entries: usize) -> String {
-        if self == Self::Resp2 { format!("*{}\r\n", 2 * entries) } else { format!("%{entries}\r\n") }
+        if self == Self::Resp2 {
+            format!("*{}\r\n", 2 * entries)
+        } else {
+            format!("%{entries}\r\n")
+        }
     }
 }
 
@@ -70,12 +86,22 @@ enum Sender {
 impl Scanner {
     /// Creates a scanner for a client's commands.
     pub(crate) fn of_commands() -> Self {
-        Self { at: 0, value: 0, left: 1, of: Sender::Client }
+        Self {
+            at: 0,
+            value: 0,
+            left: 1,
+            of: Sender::Client,
+        }
     }
 
     /// Creates a scanner for a server's replies.
     pub(crate) fn of_answers() -> Self {
-        Self { at: 0, value: 0, left: 1, of: Sender::Server }
+        Self {
+            at: 0,
+            value: 0,
+            left: 1,
+            of: Sender::Server,
+        }
     }
 
     /// Continues scanning. Once the message is complete, returns its length and resets for the next one.
@@ -97,12 +123,18 @@ impl Scanner {
                 return Ok(Some(end));
             }
             let rest = &bytes[self.at..];
-            let Some(kind) = rest.first() else { return Ok(None) };
+            let Some(kind) = rest.first() else {
+                return Ok(None);
+            };
             let length = match kind {
                 b'$' if self.of == Sender::Server || !self.is_new() => self.value(rest)?,
                 b'*' if self.of == Sender::Server || self.is_new() => self.aggregate(rest, 1, 0)?,
-                _ if self.of == Sender::Client => return Err(RespError("expected an array of values")),
-                b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => line(rest)?.map(|line| line.len() + 2),
+                _ if self.of == Sender::Client => {
+                    return Err(RespError("expected an array of values"));
+                }
+                b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => {
+                    line(rest)?.map(|line| line.len() + 2)
+                }
                 b'=' | b'!' => self.value(rest)?,
                 b'~' | b'>' => self.aggregate(rest, 1, 0)?,
                 b'%' => self.aggregate(rest, 2, 0)?,
@@ -110,7 +142,9 @@ impl Scanner {
                 b'|' => self.aggregate(rest, 2, 1)?,
                 _ => return Err(RespError("expected a value")),
             };
-            let Some(length) = length else { return Ok(None) };
+            let Some(length) = length else {
+                return Ok(None);
+            };
             self.at += length;
             self.left -= 1;
         }
@@ -131,11 +165,18 @@ impl Scanner {
 
     /// Parses the header line of an array, set or map, and returns that line's length. Each entry has `per_entry` elements,
     /// and `trailing` more follow them.
-    fn aggregate(&mut self, rest: &[u8], per_entry: u64, trailing: u64) -> Result<Option<usize>, RespError> {
+    fn aggregate(
+        &mut self,
+        rest: &[u8],
+        per_entry: u64,
+        trailing: u64,
+    ) -> Result<Option<usize>, RespError> {
         let Some((number, length)) = number(rest, ELEMENTS_MAX, "invalid multibulk length")? else {
             return Ok(None);
         };
-        self.left = self.left.saturating_add(per_entry * number.unwrap_or(0) + trailing);
+        self.left = self
+            .left
+            .saturating_add(per_entry * number.unwrap_or(0) + trailing);
         Ok(Some(length))
     }
 
@@ -165,7 +206,11 @@ pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, RespError> {
 
 /// Parses the number after a line's first byte (`None` for -1), and returns it with the line's length.
 /// Returns `None` if the line is incomplete.
-fn number(line: &[u8], max: u64, problem: &'static str) -> Result<Option<(Option<u64>, usize)>, RespError> {
+fn number(
+    line: &[u8],
+    max: u64,
+    problem: &'static str,
+) -> Result<Option<(Option<u64>, usize)>, RespError> {
     const DIGITS_MAX: usize = 10;
     let (mut number, mut end) = (0, 1);
     while let Some(digit @ b'0'..=b'9') = line.get(end) {
@@ -193,7 +238,11 @@ pub(crate) struct CommandArguments<'a>(&'a [u8]);
 impl<'a> CommandArguments<'a> {
     pub(crate) fn of(command: &'a [u8]) -> Self {
         let first = number(command, ELEMENTS_MAX, "").ok().flatten();
-        Self(first.and_then(|(_, length)| command.get(length..)).unwrap_or_default())
+        Self(
+            first
+                .and_then(|(_, length)| command.get(length..))
+                .unwrap_or_default(),
+        )
     }
 
     /// Returns the values of a sequence without an array header.
@@ -238,9 +287,15 @@ mod tests {
 
     fn ends_of(new: Scanner, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         let (whole, mut scanner) = (new.clone().scan(bytes), new);
-        let pieces =
-            (0..=bytes.len()).map(|end| scanner.scan(&bytes[..end])).find(|found| *found != Ok(None));
-        assert_eq!(pieces.unwrap_or(Ok(None)), whole, "{:?}", bytes.escape_ascii().to_string());
+        let pieces = (0..=bytes.len())
+            .map(|end| scanner.scan(&bytes[..end]))
+            .find(|found| *found != Ok(None));
+        assert_eq!(
+            pieces.unwrap_or(Ok(None)),
+            whole,
+            "{:?}",
+            bytes.escape_ascii().to_string()
+        );
         whole
     }
 
@@ -288,22 +343,41 @@ mod tests {
         ] {
             assert!(ends(bad).is_err(), "{}", bad.escape_ascii());
         }
-        assert!(Scanner::of_answers().scan(&vec![b'+'; LINE_BYTES_MAX]).is_err());
+        assert!(
+            Scanner::of_answers()
+                .scan(&vec![b'+'; LINE_BYTES_MAX])
+                .is_err()
+        );
     }
 
     #[test]
     fn a_command_is_an_array_of_values() {
         let words = [&b"SET"[..], b"k\r\n", b""];
         let message = command(words.into_iter());
-        assert_eq!(ends_of(Scanner::of_commands(), &message), Ok(Some(message.len())));
+        assert_eq!(
+            ends_of(Scanner::of_commands(), &message),
+            Ok(Some(message.len()))
+        );
         assert_eq!(CommandArguments::of(&message).collect::<Vec<_>>(), words);
-        for bad in
-            [&b"*1\r\n:1\r\n"[..], b"+OK\r\n", b"*1\r\n$-1\r\n", b"*1\r\n*0\r\n", b"%0\r\n", b"*1\r\n_\r\n"]
-        {
-            assert!(ends_of(Scanner::of_commands(), bad).is_err(), "{}", bad.escape_ascii());
+        for bad in [
+            &b"*1\r\n:1\r\n"[..],
+            b"+OK\r\n",
+            b"*1\r\n$-1\r\n",
+            b"*1\r\n*0\r\n",
+            b"%0\r\n",
+            b"*1\r\n_\r\n",
+        ] {
+            assert!(
+                ends_of(Scanner::of_commands(), bad).is_err(),
+                "{}",
+                bad.escape_ascii()
+            );
         }
         for empty in [&b"*0\r\n"[..], b"*-1\r\n"] {
-            assert_eq!(ends_of(Scanner::of_commands(), empty), Ok(Some(empty.len())));
+            assert_eq!(
+                ends_of(Scanner::of_commands(), empty),
+                Ok(Some(empty.len()))
+            );
             assert_eq!(CommandArguments::of(empty).next(), None);
         }
     }

@@ -61,7 +61,10 @@ mod tests {
             &[b"SCAN", b"0", b"MATCH", b"sess:*", b"COUNT", b"100"],
             &[b"HELLO", b"3", b"AUTH", b"u", b"p"],
         ];
-        let mut corpus: Vec<_> = commands.iter().map(|words| command(words.iter().copied())).collect();
+        let mut corpus: Vec<_> = commands
+            .iter()
+            .map(|words| command(words.iter().copied()))
+            .collect();
         corpus.push(corpus.concat());
         corpus.push(b"*0\r\n*-1\r\nPING\r\n".to_vec());
         corpus

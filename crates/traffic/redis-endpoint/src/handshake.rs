@@ -17,31 +17,65 @@ pub(crate) async fn handshake(
 ) -> Result<(), StoreDownReason> {
     let (username, password) = server.read_credentials().await?;
     let auth: Vec<_> = match (&username, &password) {
-        (Some(username), Some(password)) => vec![&b"AUTH"[..], username.as_bytes(), password.as_bytes()],
+        (Some(username), Some(password)) => {
+            vec![&b"AUTH"[..], username.as_bytes(), password.as_bytes()]
+        }
         (None, Some(password)) => vec![b"AUTH", password.as_bytes()],
         _ => Vec::new(),
     };
     let database = database.to_string();
     let commands = [
         auth,
-        if protocol == Protocol::Resp3 { vec![b"HELLO", b"3"] } else { Vec::new() },
-        if database == "0" { Vec::new() } else { vec![b"SELECT", database.as_bytes()] },
+        if protocol == Protocol::Resp3 {
+            vec![b"HELLO", b"3"]
+        } else {
+            Vec::new()
+        },
+        if database == "0" {
+            Vec::new()
+        } else {
+            vec![b"SELECT", database.as_bytes()]
+        },
         vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"],
-        if primary { vec![b"ROLE"] } else { vec![b"PING"] },
+        if primary {
+            vec![b"ROLE"]
+        } else {
+            vec![b"PING"]
+        },
     ];
-    let loads = scripts.iter().map(|text| vec![&b"SCRIPT"[..], b"LOAD", text]);
-    let commands: Vec<_> = commands.into_iter().filter(|words| !words.is_empty()).chain(loads).collect();
-    let text: Vec<u8> = commands.iter().flat_map(|words| command(words.iter().copied())).collect();
-    stream.write_all(&text).await.map_err(|_| StoreDownReason::Closed)?;
+    let loads = scripts
+        .iter()
+        .map(|text| vec![&b"SCRIPT"[..], b"LOAD", text]);
+    let commands: Vec<_> = commands
+        .into_iter()
+        .filter(|words| !words.is_empty())
+        .chain(loads)
+        .collect();
+    let text: Vec<u8> = commands
+        .iter()
+        .flat_map(|words| command(words.iter().copied()))
+        .collect();
+    stream
+        .write_all(&text)
+        .await
+        .map_err(|_| StoreDownReason::Closed)?;
     stream.flush().await.map_err(|_| StoreDownReason::Closed)?;
 
     let (mut input, mut scanner) = (BytesMut::new(), Scanner::of_answers());
     for words in &commands {
         let end = loop {
-            if let Some(end) = scanner.scan(&input).map_err(|_| StoreDownReason::Protocol)? {
+            if let Some(end) = scanner
+                .scan(&input)
+                .map_err(|_| StoreDownReason::Protocol)?
+            {
                 break end;
             }
-            if stream.read_buf(&mut input).await.map_err(|_| StoreDownReason::Closed)? == 0 {
+            if stream
+                .read_buf(&mut input)
+                .await
+                .map_err(|_| StoreDownReason::Closed)?
+                == 0
+            {
                 return Err(StoreDownReason::Closed);
             }
         };
@@ -53,17 +87,23 @@ pub(crate) async fn handshake(
 
 fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason> {
     if let Some(error) = answer.strip_prefix(b"-") {
-        return Err(match error.split(|byte| *byte == b' ').next().unwrap_or_default() {
-            _ if command_name == b"AUTH" => StoreDownReason::Authentication,
-            b"NOAUTH" | b"WRONGPASS" => StoreDownReason::Authentication,
-            b"LOADING" => StoreDownReason::Loading,
-            // Servers before 2.6.9, and users without permission to set a name.
-            _ if command_name == b"CLIENT" => return Ok(()),
-            // The client that sent an invalid script has got the same error.
-            _ if command_name == b"SCRIPT" => return Ok(()),
-            _ => StoreDownReason::Refusing,
-        });
+        return Err(
+            match error.split(|byte| *byte == b' ').next().unwrap_or_default() {
+                _ if command_name == b"AUTH" => StoreDownReason::Authentication,
+                b"NOAUTH" | b"WRONGPASS" => StoreDownReason::Authentication,
+                b"LOADING" => StoreDownReason::Loading,
+                // Servers before 2.6.9, and users without permission to set a name.
+                _ if command_name == b"CLIENT" => return Ok(()),
+                // The client that sent an invalid script has got the same error.
+                _ if command_name == b"SCRIPT" => return Ok(()),
+                _ => StoreDownReason::Refusing,
+            },
+        );
     }
     let is_replica = command_name == b"ROLE" && !answer.starts_with(b"*3\r\n$6\r\nmaster\r\n");
-    if is_replica { Err(StoreDownReason::ReadOnly) } else { Ok(()) }
+    if is_replica {
+        Err(StoreDownReason::ReadOnly)
+    } else {
+        Ok(())
+    }
 }

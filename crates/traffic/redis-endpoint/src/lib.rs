@@ -64,7 +64,11 @@ impl RedisEndpoint {
 
     /// Changes [`RedisEndpointOptions::timeout`] and [`RedisEndpointOptions::serve_stale`]. No connection is closed.
     pub fn configure(&self, timeout: Duration, serve_stale: Option<Duration>) {
-        let options = RedisEndpointOptions { timeout, serve_stale, ..self.0.options.get() };
+        let options = RedisEndpointOptions {
+            timeout,
+            serve_stale,
+            ..self.0.options.get()
+        };
         self.0.options.set(options);
         for lane in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
             lane.configure(options);
@@ -110,7 +114,12 @@ impl RedisEndpoint {
             let lanes = Rc::clone(&self.0);
             if lanes.clients.get() >= CLIENTS_MAX {
                 tokio::task::spawn_local(async move {
-                    drop(client.1.write_all(b"-ERR max number of clients reached\r\n").await);
+                    drop(
+                        client
+                            .1
+                            .write_all(b"-ERR max number of clients reached\r\n")
+                            .await,
+                    );
                 });
                 continue;
             }

@@ -69,7 +69,10 @@ impl Inner {
 
 impl Outbox {
     pub(crate) fn new(to: ClientWriter) -> Self {
-        Self(RefCell::new(Inner { to: Some(to), ..Inner::default() }))
+        Self(RefCell::new(Inner {
+            to: Some(to),
+            ..Inner::default()
+        }))
     }
 
     /// Assigns sequence numbers to new commands and returns the first.
@@ -94,7 +97,14 @@ impl Outbox {
                 "connection closed: its unread replies exceed {} MiB; let it send fewer commands at a time",
                 UNREAD_BYTES_MAX >> 20
             );
-            let task = std::mem::replace(inner, Inner { has_left: true, ..Inner::default() }).task;
+            let task = std::mem::replace(
+                inner,
+                Inner {
+                    has_left: true,
+                    ..Inner::default()
+                },
+            )
+            .task;
             task.into_iter().for_each(Waker::wake);
             return;
         }
@@ -142,7 +152,12 @@ impl Outbox {
     /// Writes the buffered bytes, and wakes the task when the client accepts more. Fails if the client is gone.
     pub(crate) fn poll_write(&self, cx: &mut Context<'_>) -> Result<(), ()> {
         let mut inner = self.0.borrow_mut();
-        let Inner { to: Some(to), out, .. } = &mut *inner else { return Err(()) };
+        let Inner {
+            to: Some(to), out, ..
+        } = &mut *inner
+        else {
+            return Err(());
+        };
         while !out.is_empty() {
             match Pin::new(&mut *to).poll_write(cx, out) {
                 Poll::Ready(Ok(written)) if written > 0 => out.advance(written),
@@ -160,14 +175,21 @@ impl Outbox {
     pub(crate) fn register_waker(&self, task: &Waker, is_full: bool) {
         let mut inner = self.0.borrow_mut();
         inner.is_full = is_full;
-        if inner.task.as_ref().is_none_or(|known| !known.will_wake(task)) {
+        if inner
+            .task
+            .as_ref()
+            .is_none_or(|known| !known.will_wake(task))
+        {
             inner.task = Some(task.clone());
         }
     }
 
     /// Marks the client as disconnected. Later replies are discarded.
     pub(crate) fn close(&self) {
-        *self.0.borrow_mut() = Inner { has_left: true, ..Inner::default() };
+        *self.0.borrow_mut() = Inner {
+            has_left: true,
+            ..Inner::default()
+        };
     }
 }
 
@@ -186,7 +208,10 @@ mod tests {
         outbox.answer(numbers[0], b"a", 1, false);
         assert_eq!((taken().as_str(), outbox.open()), ("abc", 1));
         outbox.answer(numbers[3], b"d", 1, false);
-        assert_eq!((taken().as_str(), outbox.open(), outbox.waiting()), ("d", 0, 0));
+        assert_eq!(
+            (taken().as_str(), outbox.open(), outbox.waiting()),
+            ("d", 0, 0)
+        );
     }
 
     #[test]
@@ -207,7 +232,11 @@ mod tests {
         for unanswered in [0, 1] {
             let outbox = Outbox::default();
             outbox.number(unanswered);
-            for (reply, has_left) in [(&reply[..], false), (&reply[..], false), (&reply[..1], true)] {
+            for (reply, has_left) in [
+                (&reply[..], false),
+                (&reply[..], false),
+                (&reply[..1], true),
+            ] {
                 outbox.answer(outbox.number(1), reply, 1, false);
                 assert_eq!(outbox.0.borrow().has_left, has_left);
             }

@@ -57,11 +57,22 @@ impl Request {
         outbox: &Rc<Outbox>,
     ) -> Self {
         let asker = Some((Rc::clone(outbox), outbox.number(commands)));
-        Self { message, commands, answered: 0, once, kind: RequestKind::Plain, came, asker }
+        Self {
+            message,
+            commands,
+            answered: 0,
+            once,
+            kind: RequestKind::Plain,
+            came,
+            asker,
+        }
     }
 
     pub(crate) fn publish(message: Bytes, came: Instant, outbox: &Rc<Outbox>) -> Self {
-        Self { kind: RequestKind::Publish, ..Self::new(message, 1, true, came, outbox) }
+        Self {
+            kind: RequestKind::Publish,
+            ..Self::new(message, 1, true, came, outbox)
+        }
     }
 
     pub(crate) fn blocking(
@@ -71,7 +82,10 @@ impl Request {
         came: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
-        Self { kind: RequestKind::Blocking(time), ..Self::new(message, 1, once, came, outbox) }
+        Self {
+            kind: RequestKind::Blocking(time),
+            ..Self::new(message, 1, once, came, outbox)
+        }
     }
 
     pub(crate) fn transaction(
@@ -82,14 +96,26 @@ impl Request {
         outbox: &Rc<Outbox>,
     ) -> Self {
         Self {
-            kind: RequestKind::Transaction { hidden, skipped: 0, watch },
+            kind: RequestKind::Transaction {
+                hidden,
+                skipped: 0,
+                watch,
+            },
             ..Self::new(block, 1, true, came, outbox)
         }
     }
 
     /// Creates a command of the endpoint itself, whose reply is discarded.
     pub(crate) const fn without_reply(message: Bytes, came: Instant) -> Self {
-        Self { message, commands: 1, answered: 0, once: false, kind: RequestKind::Plain, came, asker: None }
+        Self {
+            message,
+            commands: 1,
+            answered: 0,
+            once: false,
+            kind: RequestKind::Plain,
+            came,
+            asker: None,
+        }
     }
 
     /// Whether the message is exactly one command.
@@ -99,7 +125,11 @@ impl Request {
 
     /// Returns the reply to each command when no server has answered.
     const fn failure<'a>(&self, error: &'a [u8]) -> &'a [u8] {
-        if matches!(self.kind, RequestKind::Publish) { b":0\r\n" } else { error }
+        if matches!(self.kind, RequestKind::Publish) {
+            b":0\r\n"
+        } else {
+            error
+        }
     }
 
     /// Ends a request that no server has answered.
@@ -121,7 +151,8 @@ impl Request {
     /// Whether both requests came from one read of the same client.
     fn came_with(&self, other: &Self) -> bool {
         let askers = self.asker.as_ref().zip(other.asker.as_ref());
-        self.came == other.came && askers.is_some_and(|((one, _), (other, _))| Rc::ptr_eq(one, other))
+        self.came == other.came
+            && askers.is_some_and(|((one, _), (other, _))| Rc::ptr_eq(one, other))
     }
 
     /// Gives every unanswered command the same reply.
@@ -172,7 +203,11 @@ impl Queue {
 
     /// Registers the writer, to be woken when a request arrives.
     pub(crate) fn register_waker(&mut self, waker: &Waker) {
-        if self.waker.as_ref().is_none_or(|known| !known.will_wake(waker)) {
+        if self
+            .waker
+            .as_ref()
+            .is_none_or(|known| !known.will_wake(waker))
+        {
             self.waker = Some(waker.clone());
         }
     }
@@ -180,7 +215,9 @@ impl Queue {
     /// Appends unsent requests to `out`, until it holds `PIECE` bytes.
     pub(crate) fn gather(&mut self, out: &mut BytesMut) {
         while out.len() < PIECE {
-            let Some(request) = self.requests.get(self.sent) else { return };
+            let Some(request) = self.requests.get(self.sent) else {
+                return;
+            };
             out.extend_from_slice(&request.message);
             self.sent += 1;
         }
@@ -208,7 +245,11 @@ impl Queue {
 
     /// Returns the number of commands that are sent and unanswered.
     pub(crate) fn in_flight(&self) -> usize {
-        self.requests.iter().take(self.sent).map(|request| request.commands).sum()
+        self.requests
+            .iter()
+            .take(self.sent)
+            .map(|request| request.commands)
+            .sum()
     }
 
     /// Returns the request that the next replies belong to; `None` if no request was sent.
@@ -223,8 +264,12 @@ impl Queue {
             next.came_with(&self.requests[0]) && !matches!(next.kind, RequestKind::Blocking(_))
         };
         let more = self.requests.get(1).is_some_and(follows);
-        let Some(request) = self.requests.front_mut().filter(|_| self.sent > 0) else { return };
-        if let RequestKind::Transaction { hidden, skipped, .. } = &mut request.kind
+        let Some(request) = self.requests.front_mut().filter(|_| self.sent > 0) else {
+            return;
+        };
+        if let RequestKind::Transaction {
+            hidden, skipped, ..
+        } = &mut request.kind
             && skipped < hidden
         {
             *skipped += 1;
@@ -242,7 +287,11 @@ impl Queue {
     /// Handles a lost connection. Requeues the sent requests, and returns those that must not be resent.
     /// `refused` means that the oldest was certainly not executed.
     pub(crate) fn requeue_after_disconnect(&mut self, refused: bool) -> Vec<Request> {
-        if let Some((outbox, _)) = self.requests.front().and_then(|request| request.asker.as_ref()) {
+        if let Some((outbox, _)) = self
+            .requests
+            .front()
+            .and_then(|request| request.asker.as_ref())
+        {
             outbox.flush(); // flush the replies that were held back for later ones
         }
         let in_flight = std::mem::take(&mut self.sent);
@@ -253,8 +302,9 @@ impl Queue {
                 continue; // already timed out
             }
             // After a refused `MULTI`, the server may have executed the commands one by one.
-            let was_refused =
-                refused && index == 0 && !matches!(request.kind, RequestKind::Transaction { skipped: 0, .. });
+            let was_refused = refused
+                && index == 0
+                && !matches!(request.kind, RequestKind::Transaction { skipped: 0, .. });
             if request.once && !was_refused {
                 lost.push(request);
             } else {
@@ -263,7 +313,10 @@ impl Queue {
         }
         for request in std::mem::take(&mut self.requests) {
             match request.kind {
-                RequestKind::Transaction { watch: Some(protocol), .. } => {
+                RequestKind::Transaction {
+                    watch: Some(protocol),
+                    ..
+                } => {
                     request.answer(protocol.null_array());
                 }
                 _ => self.requests.push_back(request),
@@ -275,7 +328,11 @@ impl Queue {
     }
 
     fn count(&mut self) {
-        self.bytes = self.requests.iter().map(|request| request.message.len()).sum();
+        self.bytes = self
+            .requests
+            .iter()
+            .map(|request| request.message.len())
+            .sum();
         self.commands = self.requests.iter().map(|request| request.commands).sum();
     }
 
@@ -286,7 +343,11 @@ impl Queue {
     ) -> Vec<(Request, Bytes)> {
         let mut recalled = Vec::new();
         for request in self.requests.split_off(self.sent) {
-            match request.is_single().then(|| answer(&request.message)).flatten() {
+            match request
+                .is_single()
+                .then(|| answer(&request.message))
+                .flatten()
+            {
                 Some(answer) => recalled.push((request, answer)),
                 None => self.requests.push_back(request),
             }
@@ -297,25 +358,40 @@ impl Queue {
 
     /// Returns for how long the awaited command may block, if it is a blocking one.
     pub(crate) fn blocking_time(&self) -> Option<Duration> {
-        if let RequestKind::Blocking(time) = self.awaited()?.kind { Some(time) } else { None }
+        if let RequestKind::Blocking(time) = self.awaited()?.kind {
+            Some(time)
+        } else {
+            None
+        }
     }
 
     /// Returns whether a blocking command is awaited. The time behind it then counts for no timeout.
     pub(crate) fn restart_timeouts_if_blocked(&mut self) -> bool {
         let now = self.blocking_time().map(|_| Instant::now());
-        now.map(|now| self.requests.iter_mut().for_each(|request| request.came = now)).is_some()
+        now.map(|now| {
+            self.requests
+                .iter_mut()
+                .for_each(|request| request.came = now)
+        })
+        .is_some()
     }
 
     /// Returns the arrival time of the oldest command whose timeout runs.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         let waiting = self.requests.iter().find(|request| request.asker.is_some());
-        waiting.filter(|_| self.blocking_time().is_none()).map(|request| request.came)
+        waiting
+            .filter(|_| self.blocking_time().is_none())
+            .map(|request| request.came)
     }
 
     /// Sends `answer` to all commands that have waited for `timeout`. Returns their number.
     pub(crate) fn expire(&mut self, timeout: Duration, answer: &[u8]) -> usize {
         let (mut expired, mut looked_at) = (0, 0);
-        for request in self.requests.iter_mut().take_while(|request| request.came.elapsed() >= timeout) {
+        for request in self
+            .requests
+            .iter_mut()
+            .take_while(|request| request.came.elapsed() >= timeout)
+        {
             looked_at += 1;
             if let Some((outbox, number)) = request.asker.take() {
                 outbox.answer(
@@ -341,7 +417,13 @@ mod tests {
     use super::*;
 
     fn request(message: &'static str, once: bool) -> Request {
-        Request::new(Bytes::from_static(message.as_bytes()), 1, once, Instant::now(), &Rc::default())
+        Request::new(
+            Bytes::from_static(message.as_bytes()),
+            1,
+            once,
+            Instant::now(),
+            &Rc::default(),
+        )
     }
 
     fn queue(requests: &[(&'static str, bool)]) -> Queue {
@@ -370,7 +452,11 @@ mod tests {
         assert_eq!(queue.awaited().unwrap().message, "a");
         queue.answered(b"+1", 1);
         assert_eq!(texts(&queue.requeue_after_disconnect(false)), [b"b"]);
-        assert_eq!(gathered(&mut queue), "cd", "an unsent command is no failure");
+        assert_eq!(
+            gathered(&mut queue),
+            "cd",
+            "an unsent command is no failure"
+        );
         assert_eq!(queue.bytes, 2);
     }
 
@@ -409,7 +495,10 @@ mod tests {
         assert_eq!(queue.bytes, 11);
         assert_eq!(queue.expire(Duration::ZERO, b"-late"), 1);
         queue.answered(b"+3", 1);
-        assert_eq!((queue.len(), queue.bytes, outbox.open(), outbox.waiting()), (0, 0, 0, "+1+2-late".len()));
+        assert_eq!(
+            (queue.len(), queue.bytes, outbox.open(), outbox.waiting()),
+            (0, 0, 0, "+1+2-late".len())
+        );
     }
 
     #[test]

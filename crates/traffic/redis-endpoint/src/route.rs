@@ -37,7 +37,13 @@ impl Route {
     /// Whether both routes can share a connection, because they differ at most in the permit's expiry.
     pub(crate) fn is_same_target(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::To { server, under }, Self::To { server: other, under: right }) => {
+            (
+                Self::To { server, under },
+                Self::To {
+                    server: other,
+                    under: right,
+                },
+            ) => {
                 Arc::ptr_eq(server, other)
                     && under.map(|permit| permit.token) == right.map(|permit| permit.token)
             }
@@ -67,8 +73,14 @@ impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nowhere { why } => write!(f, "nowhere: {why}"),
-            Self::To { server, under: None } => write!(f, "{server}"),
-            Self::To { server, under: Some(permit) } => write!(f, "{server} (token {})", permit.token),
+            Self::To {
+                server,
+                under: None,
+            } => write!(f, "{server}"),
+            Self::To {
+                server,
+                under: Some(permit),
+            } => write!(f, "{server} (token {})", permit.token),
         }
     }
 }

@@ -22,7 +22,10 @@ impl Scripts {
     /// Remembers a script. Returns false if there is no room for it.
     pub(crate) fn remember(&self, text: &[u8]) -> bool {
         let mut texts = self.texts.borrow_mut();
-        if !texts.contains(text) && texts.len() < SCRIPTS_MAX && self.bytes.get() + text.len() <= BYTES_MAX {
+        if !texts.contains(text)
+            && texts.len() < SCRIPTS_MAX
+            && self.bytes.get() + text.len() <= BYTES_MAX
+        {
             self.bytes.update(|bytes| bytes + text.len());
             return texts.insert(Bytes::copy_from_slice(text));
         }
@@ -34,7 +37,8 @@ impl Scripts {
     }
 
     pub(crate) fn record_loss(&self) {
-        self.losses.update(|losses| losses + u64::from(self.are_loaded.replace(false)));
+        self.losses
+            .update(|losses| losses + u64::from(self.are_loaded.replace(false)));
     }
 
     pub(crate) fn losses(&self) -> u64 {

@@ -115,7 +115,10 @@ impl ServerConnection {
             options: Cell::new(options),
             queue: RefCell::default(),
             begun: Notify::new(),
-            away: RefCell::new(Some((Instant::now(), StoreDownReason::Starting.to_string()))),
+            away: RefCell::new(Some((
+                Instant::now(),
+                StoreDownReason::Starting.to_string(),
+            ))),
             pass_errors: Cell::new(None),
             tally: Rc::clone(tally),
             scripts: Rc::clone(scripts),
@@ -148,8 +151,14 @@ impl ServerConnection {
         let queue = self.queue.borrow();
         counts.waiting += queue.len() as u64;
         counts.waiting_bytes += queue.bytes() as u64;
-        let away = self.away.borrow().as_ref().map_or(Duration::ZERO, |(since, _)| since.elapsed());
-        counts.away_ms = counts.away_ms.max(u64::try_from(away.as_millis()).unwrap_or(u64::MAX));
+        let away = self
+            .away
+            .borrow()
+            .as_ref()
+            .map_or(Duration::ZERO, |(since, _)| since.elapsed());
+        counts.away_ms = counts
+            .away_ms
+            .max(u64::try_from(away.as_millis()).unwrap_or(u64::MAX));
     }
 
     fn no_answer(&self, request: Request, why: &str) {
@@ -160,7 +169,10 @@ impl ServerConnection {
     /// Whether the outage has lasted long enough to serve stale replies.
     fn should_serve_stale(&self) -> bool {
         let after = STALE_AFTER.min(self.options.get().timeout / 2);
-        self.away.borrow().as_ref().is_some_and(|(since, _)| since.elapsed() >= after)
+        self.away
+            .borrow()
+            .as_ref()
+            .is_some_and(|(since, _)| since.elapsed() >= after)
     }
 
     /// Serves stale replies to commands that were queued before stale serving began.
@@ -170,7 +182,10 @@ impl ServerConnection {
             if self.should_serve_stale()
                 && let Some(memory) = &*self.memory.borrow()
             {
-                let recalled = self.queue.borrow_mut().take_answerable(|message| memory.lookup(message));
+                let recalled = self
+                    .queue
+                    .borrow_mut()
+                    .take_answerable(|message| memory.lookup(message));
                 add(&self.tally.stale, recalled.len());
                 for (request, answer) in recalled {
                     request.answer(&answer);
@@ -232,12 +247,14 @@ impl ServerConnection {
                 sleep(left.min(LOOK_EVERY)).await;
                 continue;
             }
-            let why = self
-                .away
-                .borrow()
-                .as_ref()
-                .map_or_else(|| StoreDownReason::ResponseTimeout.to_string(), |(_, why)| why.clone());
-            let expired = self.queue.borrow_mut().expire(self.options.get().timeout, &no_answer(&why));
+            let why = self.away.borrow().as_ref().map_or_else(
+                || StoreDownReason::ResponseTimeout.to_string(),
+                |(_, why)| why.clone(),
+            );
+            let expired = self
+                .queue
+                .borrow_mut()
+                .expire(self.options.get().timeout, &no_answer(&why));
             add(&self.tally.unanswered, expired);
         }
     }
@@ -261,8 +278,10 @@ impl ServerConnection {
                         let after = since.elapsed();
                         tracing::info!(database = self.database, %to, ?after, "Redis connected");
                     }
-                    let (begun, lost) =
-                        (Instant::now(), self.drive_connection(stream, &to, &mut route).await);
+                    let (begun, lost) = (
+                        Instant::now(),
+                        self.drive_connection(stream, &to, &mut route).await,
+                    );
                     if begun.elapsed() > PAUSE_MAX {
                         pause = PAUSE_MIN;
                     }
@@ -290,7 +309,11 @@ impl ServerConnection {
         let mut stream = server.connect().await.map_err(ServerDisconnect::Why)?;
         // A further connection to a server that has the scripts needs none.
         let has_scripts = self.scripts.are_loaded.get() && self.disconnects.get() == 0;
-        let scripts = if has_scripts { Vec::new() } else { self.scripts.all() };
+        let scripts = if has_scripts {
+            Vec::new()
+        } else {
+            self.scripts.all()
+        };
         let greeting = handshake(
             &mut stream,
             server,
@@ -343,7 +366,10 @@ impl ServerConnection {
             let queue = self.queue.borrow();
             if !queue.is_awaiting() {
                 heard.set(Instant::now());
-            } else if heard.get().elapsed().saturating_sub(queue.blocking_time().unwrap_or_default())
+            } else if heard
+                .get()
+                .elapsed()
+                .saturating_sub(queue.blocking_time().unwrap_or_default())
                 > self.options.get().response_timeout
             {
                 return;
@@ -365,8 +391,10 @@ impl ServerConnection {
             *away = Some((since, text));
         }
         let in_flight = self.queue.borrow().in_flight();
-        let unknown =
-            self.queue.borrow_mut().requeue_after_disconnect(matches!(lost, ServerDisconnect::NotNow(_)));
+        let unknown = self
+            .queue
+            .borrow_mut()
+            .requeue_after_disconnect(matches!(lost, ServerDisconnect::NotNow(_)));
         add(&self.tally.unknown, unknown.len());
         add(&self.tally.repeated, in_flight - unknown.len());
         for request in unknown {
@@ -390,30 +418,40 @@ impl ServerConnection {
         }
         let now = Instant::now();
         let oldest = self.queue.borrow().oldest();
-        let is_tired =
-            oldest.is_some_and(|came| now.duration_since(came) >= self.options.get().timeout / 4 * 3);
+        let is_tired = oldest
+            .is_some_and(|came| now.duration_since(came) >= self.options.get().timeout / 4 * 3);
         if is_tired {
             self.pass_errors.set(Some(now + FRANK_FOR));
         }
         if self.pass_errors.get().is_some_and(|until| now < until) {
             return Ok(());
         }
-        let code = answer.split(|byte| *byte == b' ').next().unwrap_or_default();
+        let code = answer
+            .split(|byte| *byte == b' ')
+            .next()
+            .unwrap_or_default();
         Err(ServerDisconnect::NotNow(
-            String::from_utf8_lossy(code).trim_matches(['-', '\r', '\n']).to_owned(),
+            String::from_utf8_lossy(code)
+                .trim_matches(['-', '\r', '\n'])
+                .to_owned(),
         ))
     }
 
     /// Returns the number of outstanding replies for the next batch.
     fn awaited(&self) -> usize {
-        self.queue.borrow().awaited().map_or(0, |request| request.commands)
+        self.queue
+            .borrow()
+            .awaited()
+            .map_or(0, |request| request.commands)
     }
 
     /// Delivers the replies to commands of one batch.
     fn answered(&self, answers: &[u8], commands: usize) -> Result<(), ServerDisconnect> {
         self.end_blocking();
         let mut queue = self.queue.borrow_mut();
-        let request = queue.awaited().ok_or(ServerDisconnect::Why(StoreDownReason::Protocol))?;
+        let request = queue
+            .awaited()
+            .ok_or(ServerDisconnect::Why(StoreDownReason::Protocol))?;
         match &mut *self.memory.borrow_mut() {
             Some(memory) if request.is_single() => memory.answered(&request.message, answers),
             // A read that was sent before a transaction may have filled the cache again.
@@ -474,7 +512,9 @@ impl ActiveConnection<'_> {
     }
 
     fn is_permitted(&self) -> bool {
-        self.route.borrow().permits(self.to, self.lane.options.get().clock)
+        self.route
+            .borrow()
+            .permits(self.to, self.lane.options.get().clock)
     }
 
     /// Writes as much as the server accepts.
@@ -509,7 +549,11 @@ impl ActiveConnection<'_> {
         if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
             self.input.reserve(READ_BYTES);
         }
-        match ready!(poll_read_buf(Pin::new(&mut self.stream), cx, &mut self.input)) {
+        match ready!(poll_read_buf(
+            Pin::new(&mut self.stream),
+            cx,
+            &mut self.input
+        )) {
             Ok(read) if read > 0 => {}
             _ => return Poll::Ready(Err(ServerDisconnect::Why(StoreDownReason::Closed))),
         }
@@ -545,7 +589,8 @@ impl ActiveConnection<'_> {
         }
         if self.input.len() > ANSWER_BYTES_MAX {
             // Fail the command, because a retry would get an equally large reply.
-            self.lane.answered(b"-ERR twinsite: the answer is too large\r\n", 1)?;
+            self.lane
+                .answered(b"-ERR twinsite: the answer is too large\r\n", 1)?;
             return Err(ServerDisconnect::Why(StoreDownReason::Protocol));
         }
         all

@@ -31,7 +31,12 @@ impl ServerConnections {
     /// Returns the connection that all clients of a database and protocol share.
     pub(crate) fn of(&self, database: u8, protocol: Protocol) -> Rc<ServerConnection> {
         let connect = || self.connect(database, protocol, &CancellationToken::new());
-        Rc::clone(self.shared.borrow_mut().entry((database, protocol)).or_insert_with(connect))
+        Rc::clone(
+            self.shared
+                .borrow_mut()
+                .entry((database, protocol))
+                .or_insert_with(connect),
+        )
     }
 
     /// Opens a new connection, which closes when `stop` is cancelled.
@@ -43,7 +48,12 @@ impl ServerConnections {
     ) -> Rc<ServerConnection> {
         let options = self.options.get();
         let new_cache = || Rc::new(RefCell::new(options.serve_stale.map(StaleCache::new)));
-        let cache = Rc::clone(self.caches.borrow_mut().entry(database).or_insert_with(new_cache));
+        let cache = Rc::clone(
+            self.caches
+                .borrow_mut()
+                .entry(database)
+                .or_insert_with(new_cache),
+        );
         let connection = ServerConnection::start(
             (database, protocol),
             cache,

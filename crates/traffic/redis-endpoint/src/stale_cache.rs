@@ -44,7 +44,9 @@ fn cache_effect(message: &[u8]) -> CacheEffect<'_> {
     match (key, value) {
         (Some(key), None) if is(name, "GET") => CacheEffect::Read(key),
         (Some(key), Some(value)) if is(name, "SET") => CacheEffect::Written(key, value),
-        (Some(key), Some(_)) if is(name, "EXPIRE") && arguments.next().is_none() => CacheEffect::Touched(key),
+        (Some(key), Some(_)) if is(name, "EXPIRE") && arguments.next().is_none() => {
+            CacheEffect::Touched(key)
+        }
         _ => CacheEffect::Other(all),
     }
 }
@@ -52,7 +54,11 @@ fn cache_effect(message: &[u8]) -> CacheEffect<'_> {
 impl StaleCache {
     /// Creates a cache whose entries expire after `lasts`.
     pub(crate) fn new(lasts: Duration) -> Self {
-        Self { lasts, newer: CacheSegment::default(), older: CacheSegment::default() }
+        Self {
+            lasts,
+            newer: CacheSegment::default(),
+            older: CacheSegment::default(),
+        }
     }
 
     pub(crate) fn set_lifetime(&mut self, lasts: Duration) {
@@ -73,7 +79,9 @@ impl StaleCache {
             self.older = std::mem::take(&mut self.newer);
         }
         self.newer.bytes += key.len() + answer.len() + ENTRY_BYTES;
-        self.newer.answers.insert(Bytes::copy_from_slice(key), (Instant::now(), answer));
+        self.newer
+            .answers
+            .insert(Bytes::copy_from_slice(key), (Instant::now(), answer));
     }
 
     /// Invalidates the keys of an outgoing command, so that a logout takes effect even if it never arrives. A
@@ -110,8 +118,14 @@ impl StaleCache {
     /// Returns the cached reply to a command, if there is one.
     pub(crate) fn lookup(&self, message: &[u8]) -> Option<Bytes> {
         let known = |key: &[u8]| {
-            let known = self.newer.answers.get(key).or_else(|| self.older.answers.get(key));
-            known.filter(|(at, _)| at.elapsed() < self.lasts).map(|(_, answer)| answer.clone())
+            let known = self
+                .newer
+                .answers
+                .get(key)
+                .or_else(|| self.older.answers.get(key));
+            known
+                .filter(|(at, _)| at.elapsed() < self.lasts)
+                .map(|(_, answer)| answer.clone())
         };
         match cache_effect(message) {
             CacheEffect::Read(key) => known(key),
@@ -142,17 +156,31 @@ mod tests {
     }
 
     fn recalled(memory: &StaleCache, line: &str) -> Option<String> {
-        memory.lookup(&encode(line)).map(|answer| String::from_utf8(answer.to_vec()).unwrap())
+        memory
+            .lookup(&encode(line))
+            .map(|answer| String::from_utf8(answer.to_vec()).unwrap())
     }
 
     #[test]
     fn cached_sessions_are_served() {
-        let memory =
-            memory(&[("GET a", "$1\r\nx\r\n"), ("SET b yz EX 3600", "+OK\r\n"), ("GET c", "$-1\r\n")]);
+        let memory = memory(&[
+            ("GET a", "$1\r\nx\r\n"),
+            ("SET b yz EX 3600", "+OK\r\n"),
+            ("GET c", "$-1\r\n"),
+        ]);
         assert_eq!(recalled(&memory, "get a").as_deref(), Some("$1\r\nx\r\n"));
         assert_eq!(recalled(&memory, "GET b").as_deref(), Some("$2\r\nyz\r\n"));
-        assert_eq!(recalled(&memory, "EXPIRE a 3600").as_deref(), Some(":1\r\n"));
-        for unknown in ["GET c", "GET d", "EXPIRE c 3600", "SET a x EX 3600", "DEL a"] {
+        assert_eq!(
+            recalled(&memory, "EXPIRE a 3600").as_deref(),
+            Some(":1\r\n")
+        );
+        for unknown in [
+            "GET c",
+            "GET d",
+            "EXPIRE c 3600",
+            "SET a x EX 3600",
+            "DEL a",
+        ] {
             assert_eq!(recalled(&memory, unknown), None, "{unknown}");
         }
         let mut memory = memory;
@@ -162,7 +190,11 @@ mod tests {
 
     #[test]
     fn a_logout_invalidates_the_entry_immediately() {
-        let mut memory = memory(&[("SET a x", "+OK\r\n"), ("SET b x", "+OK\r\n"), ("SET c x", "+OK\r\n")]);
+        let mut memory = memory(&[
+            ("SET a x", "+OK\r\n"),
+            ("SET b x", "+OK\r\n"),
+            ("SET c x", "+OK\r\n"),
+        ]);
         memory.sent(&encode("DEL a"));
         memory.sent(&encode("RENAME b d"));
         // The `GET` was sent before the `DEL`.
@@ -178,7 +210,11 @@ mod tests {
 
     #[test]
     fn a_transaction_invalidates_all_its_keys() {
-        let mut memory = memory(&[("SET a x", "+OK\r\n"), ("SET b x", "+OK\r\n"), ("SET c x", "+OK\r\n")]);
+        let mut memory = memory(&[
+            ("SET a x", "+OK\r\n"),
+            ("SET b x", "+OK\r\n"),
+            ("SET c x", "+OK\r\n"),
+        ]);
         memory.forget_all(&["MULTI", "SET a y", "DEL b", "EXEC"].map(encode).concat());
         assert_eq!(
             ["GET a", "GET b", "GET c"].map(|line| recalled(&memory, line).is_some()),
@@ -188,7 +224,10 @@ mod tests {
 
     #[test]
     fn the_cache_size_is_bounded() {
-        let (mut memory, value) = (StaleCache::new(Duration::from_mins(1)), "x".repeat(1024 * 1024));
+        let (mut memory, value) = (
+            StaleCache::new(Duration::from_mins(1)),
+            "x".repeat(1024 * 1024),
+        );
         for key in 0..200 {
             memory.answered(&encode(&format!("SET {key} {value}")), b"+OK\r\n");
         }

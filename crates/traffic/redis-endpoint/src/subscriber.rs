@@ -59,7 +59,11 @@ struct PendingConfirmation {
 }
 
 impl Subscriber {
-    pub(crate) fn start(servers: &Rc<ServerConnections>, outbox: &Rc<Outbox>, protocol: Protocol) -> Self {
+    pub(crate) fn start(
+        servers: &Rc<ServerConnections>,
+        outbox: &Rc<Outbox>,
+        protocol: Protocol,
+    ) -> Self {
         let state = Rc::new(SubscriberState {
             servers: Rc::clone(servers),
             outbox: Rc::clone(outbox),
@@ -73,7 +77,10 @@ impl Subscriber {
         let task = tokio::task::spawn_local(async move {
             tokio::join!(running.stay_connected(), running.confirm_overdue());
         });
-        Self { state, _task: AbortOnDropHandle::new(task) }
+        Self {
+            state,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 
     pub(crate) fn is_subscribed(&self) -> bool {
@@ -91,10 +98,16 @@ impl Subscriber {
 
     /// Handles a subscribe command. It is confirmed once the server has it, so that no later message is missed.
     pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
-        let (state, names) = (&self.state, CommandArguments::of(message).skip(1).collect::<Vec<_>>());
-        let (number, mut subscriptions) = (state.outbox.number(1), state.subscriptions.borrow_mut());
+        let (state, names) = (
+            &self.state,
+            CommandArguments::of(message).skip(1).collect::<Vec<_>>(),
+        );
+        let (number, mut subscriptions) =
+            (state.outbox.number(1), state.subscriptions.borrow_mut());
         if names.is_empty() {
-            return state.outbox.answer(number, b"-ERR wrong number of arguments\r\n", 1, false);
+            return state
+                .outbox
+                .answer(number, b"-ERR wrong number of arguments\r\n", 1, false);
         }
         let added = names
             .iter()
@@ -102,7 +115,12 @@ impl Subscriber {
             .map(|name| (*name).into())
             .collect();
         let Some(reply) = subscriptions.add(kind, &names, state.protocol.get()) else {
-            return state.outbox.answer(number, b"-ERR twinsite: too many subscriptions\r\n", 1, false);
+            return state.outbox.answer(
+                number,
+                b"-ERR twinsite: too many subscriptions\r\n",
+                1,
+                false,
+            );
         };
         state.pending.borrow_mut().push_back(PendingConfirmation {
             number,
@@ -117,9 +135,17 @@ impl Subscriber {
 
     /// Handles an unsubscribe command. It takes effect immediately.
     pub(crate) fn unsubscribe(&self, kind: ChannelKind, message: &[u8]) {
-        let (state, names) = (&self.state, CommandArguments::of(message).skip(1).collect::<Vec<_>>());
-        let reply = state.subscriptions.borrow_mut().remove(kind, &names, state.protocol.get());
-        state.outbox.answer(state.outbox.number(1), &reply, 1, false);
+        let (state, names) = (
+            &self.state,
+            CommandArguments::of(message).skip(1).collect::<Vec<_>>(),
+        );
+        let reply = state
+            .subscriptions
+            .borrow_mut()
+            .remove(kind, &names, state.protocol.get());
+        state
+            .outbox
+            .answer(state.outbox.number(1), &reply, 1, false);
         state.send(message);
     }
 }
@@ -138,7 +164,11 @@ impl SubscriberState {
     }
 
     fn confirm_while(&self, is_ready: impl Fn(&PendingConfirmation) -> bool) {
-        while let Some(ready) = self.pending.borrow_mut().pop_front_if(|pending| is_ready(pending)) {
+        while let Some(ready) = self
+            .pending
+            .borrow_mut()
+            .pop_front_if(|pending| is_ready(pending))
+        {
             self.outbox.answer(ready.number, &ready.reply, 1, false);
         }
     }
@@ -147,7 +177,9 @@ impl SubscriberState {
     async fn confirm_overdue(&self) {
         loop {
             sleep(TICK).await;
-            self.confirm_while(|pending| pending.since.elapsed() >= self.servers.options.get().timeout);
+            self.confirm_while(|pending| {
+                pending.since.elapsed() >= self.servers.options.get().timeout
+            });
         }
     }
 
@@ -181,7 +213,9 @@ impl SubscriberState {
             {
                 if let Ok(mut stream) = server.connect().await {
                     let greeting = handshake(&mut stream, &server, 0, Protocol::Resp2, false, &[]);
-                    if timeout(self.servers.options.get().response_timeout, greeting).await == Ok(Ok(())) {
+                    if timeout(self.servers.options.get().response_timeout, greeting).await
+                        == Ok(Ok(()))
+                    {
                         return (stream, server.to_string());
                     }
                 }
@@ -196,8 +230,14 @@ impl SubscriberState {
 
     /// Restores the subscriptions, and relays messages until the connection fails.
     async fn relay(&self, mut stream: RedisStream) -> StoreDownReason {
-        let restored = self.pending.borrow().back().map_or(0, |pending| pending.number + 1);
-        self.outgoing.replace(Some([self.subscriptions.borrow().restore(), ping(restored)].concat()));
+        let restored = self
+            .pending
+            .borrow()
+            .back()
+            .map_or(0, |pending| pending.number + 1);
+        self.outgoing.replace(Some(
+            [self.subscriptions.borrow().restore(), ping(restored)].concat(),
+        ));
         let (mut input, mut scanner) = (BytesMut::new(), Scanner::of_answers());
         let (mut ticks, mut heard, mut is_restored) = (interval(TICK), Instant::now(), false);
         loop {
@@ -207,11 +247,12 @@ impl SubscriberState {
                 stream.write_all(&commands).await?;
                 stream.flush().await
             };
-            if !commands.is_empty() && !matches!(timeout(response_timeout, write).await, Ok(Ok(()))) {
+            if !commands.is_empty() && !matches!(timeout(response_timeout, write).await, Ok(Ok(())))
+            {
                 return StoreDownReason::Closed;
             }
-            let has_room =
-                self.outbox.waiting() < BACKLOG_BYTES_MAX && self.outbox.open() < BACKLOG_MESSAGES_MAX;
+            let has_room = self.outbox.waiting() < BACKLOG_BYTES_MAX
+                && self.outbox.open() < BACKLOG_MESSAGES_MAX;
             input.reserve(READ_BYTES);
             tokio::select! {
                 read = stream.read_buf(&mut input), if has_room => {
@@ -245,7 +286,9 @@ impl SubscriberState {
         while let Some(length) = scanner.scan(input).map_err(|_| StoreDownReason::Protocol)? {
             let reply = &mut input[..length];
             match parse(reply) {
-                ServerReply::Message(kind, name) if self.subscriptions.borrow().contains(kind, name) => {
+                ServerReply::Message(kind, name)
+                    if self.subscriptions.borrow().contains(kind, name) =>
+                {
                     reply[0] = self.protocol.get().push();
                     self.outbox.answer(self.outbox.number(1), reply, 1, true);
                 }
@@ -253,13 +296,19 @@ impl SubscriberState {
                     *is_restored = true;
                     self.confirm_while(|pending| pending.number < number);
                 }
-                ServerReply::Error if is_temporary_refusal(reply) => return Err(StoreDownReason::Refusing),
+                ServerReply::Error if is_temporary_refusal(reply) => {
+                    return Err(StoreDownReason::Refusing);
+                }
                 ServerReply::Error => self.reject(reply, *is_restored),
                 ServerReply::Message(..) | ServerReply::Confirmation => {}
             }
             input.advance(length);
         }
-        if input.len() > ANSWER_BYTES_MAX { Err(StoreDownReason::Protocol) } else { Ok(()) }
+        if input.len() > ANSWER_BYTES_MAX {
+            Err(StoreDownReason::Protocol)
+        } else {
+            Ok(())
+        }
     }
 
     /// Passes the server's rejection of a subscription to the client. During a restore, the rejected name is unknown.
@@ -268,7 +317,9 @@ impl SubscriberState {
             return tracing::warn!(error = %error.escape_ascii(), "Redis rejected a subscription");
         };
         for name in &rejected.added {
-            self.subscriptions.borrow_mut().remove(rejected.kind, &[name], Protocol::Resp2);
+            self.subscriptions
+                .borrow_mut()
+                .remove(rejected.kind, &[name], Protocol::Resp2);
         }
         self.outbox.answer(rejected.number, error, 1, false);
     }
@@ -287,12 +338,21 @@ pub(crate) enum ServerReply<'a> {
 
 pub(crate) fn parse(reply: &[u8]) -> ServerReply<'_> {
     let pong = |text: &[u8]| {
-        ServerReply::Pong(str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(0))
+        ServerReply::Pong(
+            str::from_utf8(text)
+                .ok()
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(0),
+        )
     };
     match reply.first() {
         Some(b'-') => ServerReply::Error,
         // Without a subscription, `PING` returns only its argument.
-        Some(b'$') => pong(CommandArguments::of_values(reply).next().unwrap_or_default()),
+        Some(b'$') => pong(
+            CommandArguments::of_values(reply)
+                .next()
+                .unwrap_or_default(),
+        ),
         _ => {
             let mut words = CommandArguments::of(reply);
             match (words.next().unwrap_or_default(), words.next()) {

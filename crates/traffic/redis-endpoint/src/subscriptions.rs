@@ -42,8 +42,19 @@ impl Subscriptions {
     }
 
     /// Adds subscriptions, and returns their confirmations. Returns `None` if they exceed the limit.
-    pub(crate) fn add(&mut self, kind: ChannelKind, names: &[&[u8]], protocol: Protocol) -> Option<Vec<u8>> {
-        if self.bytes + names.iter().map(|name| name.len() + ENTRY_BYTES).sum::<usize>() > BYTES_MAX {
+    pub(crate) fn add(
+        &mut self,
+        kind: ChannelKind,
+        names: &[&[u8]],
+        protocol: Protocol,
+    ) -> Option<Vec<u8>> {
+        if self.bytes
+            + names
+                .iter()
+                .map(|name| name.len() + ENTRY_BYTES)
+                .sum::<usize>()
+            > BYTES_MAX
+        {
             return None;
         }
         let mut reply = Vec::new();
@@ -57,8 +68,17 @@ impl Subscriptions {
     }
 
     /// Removes subscriptions, or all of this kind if none is named. Returns their confirmations.
-    pub(crate) fn remove(&mut self, kind: ChannelKind, names: &[&[u8]], protocol: Protocol) -> Vec<u8> {
-        let all = if names.is_empty() { self.names[kind as usize].clone() } else { BTreeSet::new() };
+    pub(crate) fn remove(
+        &mut self,
+        kind: ChannelKind,
+        names: &[&[u8]],
+        protocol: Protocol,
+    ) -> Vec<u8> {
+        let all = if names.is_empty() {
+            self.names[kind as usize].clone()
+        } else {
+            BTreeSet::new()
+        };
         let mut reply = Vec::new();
         for name in names.iter().copied().chain(all.iter().map(|name| &**name)) {
             if self.names[kind as usize].remove(name) {
@@ -73,12 +93,29 @@ impl Subscriptions {
         }
     }
 
-    fn confirmation(&self, kind: ChannelKind, action: &str, name: &[u8], protocol: Protocol) -> Vec<u8> {
+    fn confirmation(
+        &self,
+        kind: ChannelKind,
+        action: &str,
+        name: &[u8],
+        protocol: Protocol,
+    ) -> Vec<u8> {
         // Redis counts channels and patterns together.
         let [channels, patterns, shards] = self.names.each_ref().map(BTreeSet::len);
-        let count = if kind == ChannelKind::Shard { shards } else { channels + patterns };
+        let count = if kind == ChannelKind::Shard {
+            shards
+        } else {
+            channels + patterns
+        };
         let (action, count) = (bulk(kind.word(action).as_bytes()), format!(":{count}\r\n"));
-        [&[protocol.push()][..], b"3\r\n", &action, name, count.as_bytes()].concat()
+        [
+            &[protocol.push()][..],
+            b"3\r\n",
+            &action,
+            name,
+            count.as_bytes(),
+        ]
+        .concat()
     }
 
     /// Returns the commands that restore all subscriptions on a new connection. Each name has its own, because Redis
@@ -87,7 +124,9 @@ impl Subscriptions {
         let mut commands = Vec::new();
         for kind in ChannelKind::ALL {
             for name in &self.names[kind as usize] {
-                commands.extend(command([kind.word("subscribe").as_bytes(), name].into_iter()));
+                commands.extend(command(
+                    [kind.word("subscribe").as_bytes(), name].into_iter(),
+                ));
             }
         }
         commands

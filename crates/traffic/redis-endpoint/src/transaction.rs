@@ -16,7 +16,11 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     pub(crate) fn new() -> Self {
-        Self { block: BytesMut::from(&b"*1\r\n$5\r\nMULTI\r\n"[..]), commands: 1, is_aborted: false }
+        Self {
+            block: BytesMut::from(&b"*1\r\n$5\r\nMULTI\r\n"[..]),
+            commands: 1,
+            is_aborted: false,
+        }
     }
 
     /// Adds a command, and returns its reply.

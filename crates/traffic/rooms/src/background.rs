@@ -39,7 +39,9 @@ impl BackgroundTasks {
         start(Box::pin(assert_tokens(Arc::clone(inner))));
         start(Box::pin(sweep_and_gossip(Arc::clone(inner))));
         start(Box::pin(load(Arc::clone(inner))));
-        Self { _tasks: stop.drop_guard() }
+        Self {
+            _tasks: stop.drop_guard(),
+        }
     }
 }
 
@@ -48,7 +50,11 @@ async fn gossip_new_pins(inner: Arc<Inner>, mut news: mpsc::Receiver<PinUpdate>)
     let mut pins = Vec::new();
     while news.recv_many(&mut pins, PIN_BATCH_MAX).await > 0 {
         let pins = std::mem::take(&mut pins);
-        inner.spread.broadcast(Gossip { from: inner.options.node, pins, connections: None });
+        inner.spread.broadcast(Gossip {
+            from: inner.options.node,
+            pins,
+            connections: None,
+        });
     }
 }
 
@@ -92,9 +98,12 @@ async fn refresh_store(inner: Arc<Inner>, mut incarnations: Option<watch::Receiv
         if !matches!(*status.borrow_and_update(), StoreStatus::Up { .. }) {
             continue;
         }
-        let incarnation = incarnations.as_mut().map(|incarnations| *incarnations.borrow_and_update());
-        let refill = incarnation
-            .is_some_and(|incarnation| incarnation != inner.kept_incarnation.load(Ordering::Acquire));
+        let incarnation = incarnations
+            .as_mut()
+            .map(|incarnations| *incarnations.borrow_and_update());
+        let refill = incarnation.is_some_and(|incarnation| {
+            incarnation != inner.kept_incarnation.load(Ordering::Acquire)
+        });
         if refill && !DisabledRules::for_thread().has(DisabledRule::StoreNotRefilled) {
             inner.table.mark_all_dirty();
         }
@@ -165,12 +174,19 @@ fn gossip_used_pins(inner: &Inner) {
     let used = inner.table.take_for_gossip();
     let mut connections = Some(inner.own_connections.lock().clone());
     for pins in used.chunks(PIN_BATCH_MAX) {
-        let gossip =
-            Gossip { from: inner.options.node, pins: pins.to_vec(), connections: connections.take() };
+        let gossip = Gossip {
+            from: inner.options.node,
+            pins: pins.to_vec(),
+            connections: connections.take(),
+        };
         inner.spread.broadcast(gossip);
     }
     if connections.is_some() {
-        inner.spread.broadcast(Gossip { from: inner.options.node, pins: Vec::new(), connections });
+        inner.spread.broadcast(Gossip {
+            from: inner.options.node,
+            pins: Vec::new(),
+            connections,
+        });
     }
 }
 
@@ -179,8 +195,14 @@ fn gossip_used_pins(inner: &Inner) {
 async fn write_dirty(inner: &Inner) -> Result<(), StoreError> {
     let dirty = inner.table.take_dirty();
     let options = &inner.options;
-    let proven = dirty.proven.chunks(PIN_BATCH_MAX).map(|batch| (batch, options.room_ttl));
-    let unproven = dirty.unproven.chunks(PIN_BATCH_MAX).map(|batch| (batch, options.unproven_ttl()));
+    let proven = dirty
+        .proven
+        .chunks(PIN_BATCH_MAX)
+        .map(|batch| (batch, options.room_ttl));
+    let unproven = dirty
+        .unproven
+        .chunks(PIN_BATCH_MAX)
+        .map(|batch| (batch, options.unproven_ttl()));
     let mut written = Ok(());
     for (batch, ttl) in proven.chain(unproven) {
         if written.is_ok() {

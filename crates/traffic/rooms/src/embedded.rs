@@ -54,8 +54,13 @@ pub struct EmbeddedStore<P> {
 impl<P: Proposer> EmbeddedStore<P> {
     /// Creates a store that proposes through `proposer`.
     pub fn new(proposer: P) -> Self {
-        let status = StoreStatus::Up { role: StoreRole::Embedded };
-        Self { proposer, status: watch::Sender::new(status) }
+        let status = StoreStatus::Up {
+            role: StoreRole::Embedded,
+        };
+        Self {
+            proposer,
+            status: watch::Sender::new(status),
+        }
     }
 
     async fn propose(&self, command: Command) -> Result<ApplyResult, StoreError> {
@@ -82,16 +87,31 @@ impl<P: Proposer> EmbeddedStore<P> {
         replace: Option<UpstreamName>,
         token: Token,
     ) -> Result<Placement, StoreError> {
-        let applied = self.propose(Command::PinRoom { room, upstream, replace, token }).await?;
+        let applied = self
+            .propose(Command::PinRoom {
+                room,
+                upstream,
+                replace,
+                token,
+            })
+            .await?;
         match applied.result {
             Ok(Effect::Placed(pin)) => {
                 let new = !applied.events.is_empty();
                 let version = version(&pin, applied.revision);
-                Ok(Placement::At { pin: RoomPin { upstream: pin.upstream, version, token: pin.token }, new })
+                Ok(Placement::At {
+                    pin: RoomPin {
+                        upstream: pin.upstream,
+                        version,
+                        token: pin.token,
+                    },
+                    new,
+                })
             }
-            Err(Refusal::StaleToken { seen, .. }) => {
-                Ok(Placement::Stale { seen, known: Self::known(&self.proposer.state(), room) })
-            }
+            Err(Refusal::StaleToken { seen, .. }) => Ok(Placement::Stale {
+                seen,
+                known: Self::known(&self.proposer.state(), room),
+            }),
             Err(Refusal::SessionsFull) => Err(StoreError::Away(StoreDownReason::Full)),
             Ok(_) | Err(_) => Err(StoreError::Away(StoreDownReason::Protocol)),
         }
@@ -127,7 +147,12 @@ fn version(pin: &twinsite_model::Pin, seen: Revision) -> u64 {
 
 impl<P: Proposer> PinStore for EmbeddedStore<P> {
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>> {
-        Box::pin(self.pin(request.room, request.proposal, request.replace, request.token))
+        Box::pin(self.pin(
+            request.room,
+            request.proposal,
+            request.replace,
+            request.token,
+        ))
     }
 
     fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>> {
@@ -169,7 +194,9 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
                 match self.pin(room, pin.upstream, replace, token).await? {
                     Placement::At { pin, .. } => stored.push(pin),
                     Placement::Stale { seen, .. } => return Err(StoreError::Stale { seen }),
-                    Placement::AskPeersFirst => return Err(StoreError::Away(StoreDownReason::Protocol)),
+                    Placement::AskPeersFirst => {
+                        return Err(StoreError::Away(StoreDownReason::Protocol));
+                    }
                 }
             }
             self.touch(&state, &agreed, token, ttl).await?;
@@ -182,9 +209,16 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
         Box::pin(async move {
             let state = self.proposer.state();
             let rooms = state.sessions.pins.keys();
-            let pins =
-                rooms.filter_map(|room| Some(PinUpdate { room: *room, pin: Self::known(&state, *room)? }));
-            Ok(PinPage { pins: pins.collect(), next: None })
+            let pins = rooms.filter_map(|room| {
+                Some(PinUpdate {
+                    room: *room,
+                    pin: Self::known(&state, *room)?,
+                })
+            });
+            Ok(PinPage {
+                pins: pins.collect(),
+                next: None,
+            })
         })
     }
 

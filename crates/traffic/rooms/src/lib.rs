@@ -21,8 +21,8 @@ pub use options::{ClusterView, Quorum, SessionsOptions};
 pub use pin::{Gossip, NodeConnections, PIN_BATCH_MAX, PinEvent, PinUpdate, RoomPin};
 pub use query::{PlacementError, PlacementResult, PlacementSource};
 pub use redis::{
-    RedisAdmin, RedisConfig, RedisConfigError, RedisCredentials, RedisServer, RedisServerInfo, RedisStore,
-    RedisStream, SecretSource, primary_by_sentinels, version_warning,
+    RedisAdmin, RedisConfig, RedisConfigError, RedisCredentials, RedisServer, RedisServerInfo,
+    RedisStore, RedisStream, SecretSource, primary_by_sentinels, version_warning,
 };
 pub use runtime::BoxFuture;
 pub use runtime::{Runtime, RuntimeInstant};

@@ -1,5 +1,8 @@
 //! The bounded in-memory pin table. It notifies the proxy whenever a room moves.
-#![allow(clippy::disallowed_types, reason = "looked up with every request; reports sort their entries")]
+#![allow(
+    clippy::disallowed_types,
+    reason = "looked up with every request; reports sort their entries"
+)]
 
 use crate::pin::{PinEvent, PinUpdate, RoomPin, VERSION_PROVISIONAL};
 use crate::runtime::{Runtime, RuntimeInstant};
@@ -95,7 +98,10 @@ impl MergeOutcome {
     /// Merges by rank alone.
     fn of(known: &RoomPin, heard: RoomPin, confirmed: bool) -> Self {
         if heard.outranks(known) {
-            Self::Yields { to: heard, confirmed }
+            Self::Yields {
+                to: heard,
+                confirmed,
+            }
         } else if known.upstream == heard.upstream {
             Self::Stands
         } else {
@@ -149,7 +155,11 @@ impl PinTable {
     }
 
     fn alive(&self, entry: &Entry, now: RuntimeInstant) -> bool {
-        let ttl = if entry.proven { self.limits.ttl } else { self.limits.unproven_ttl };
+        let ttl = if entry.proven {
+            self.limits.ttl
+        } else {
+            self.limits.unproven_ttl
+        };
         now < entry.touched + ttl
     }
 
@@ -157,7 +167,8 @@ impl PinTable {
     /// room without this node knowing.
     fn suspect(&self, entry: &Entry) -> bool {
         let lost = self.lost.read();
-        lost.get(&entry.pin.upstream).is_some_and(|at| *at >= entry.vouched)
+        lost.get(&entry.pin.upstream)
+            .is_some_and(|at| *at >= entry.vouched)
     }
 
     /// Returns the room's pin if memory alone can be trusted. Counts as use of the room.
@@ -189,12 +200,19 @@ impl PinTable {
     pub(crate) fn peek(&self, room: RoomKey) -> Option<RoomPin> {
         let now = self.runtime.now();
         let shard = self.shard(room);
-        shard.rooms.get(&room).filter(|entry| self.alive(entry, now)).map(|entry| entry.pin.clone())
+        shard
+            .rooms
+            .get(&room)
+            .filter(|entry| self.alive(entry, now))
+            .map(|entry| entry.pin.clone())
     }
 
     /// Whether the room ever had a tunnel of this node.
     pub(crate) fn is_proven(&self, room: RoomKey) -> bool {
-        self.shard(room).rooms.get(&room).is_some_and(|entry| entry.proven)
+        self.shard(room)
+            .rooms
+            .get(&room)
+            .is_some_and(|entry| entry.proven)
     }
 
     /// Merges the store's response to a placement and returns the winning pin.
@@ -210,10 +228,16 @@ impl PinTable {
         self.update(room, answer, true, |known, answer| {
             if known.upstream == answer.upstream {
                 let version = answer.version.max(known.version);
-                MergeOutcome::Yields { to: RoomPin { version, ..answer }, confirmed: true }
+                MergeOutcome::Yields {
+                    to: RoomPin { version, ..answer },
+                    confirmed: true,
+                }
             } else if Some(&known.upstream) == replace && !answer.outranks(known) {
                 let version = known.version.saturating_add(1);
-                MergeOutcome::Yields { to: RoomPin { version, ..answer }, confirmed: false }
+                MergeOutcome::Yields {
+                    to: RoomPin { version, ..answer },
+                    confirmed: false,
+                }
             } else {
                 MergeOutcome::of(known, answer, true)
             }
@@ -223,14 +247,19 @@ impl PinTable {
     /// Adopts the store's response to a refresh, unless the pin in memory has changed since.
     pub(crate) fn adopt_kept(&self, sent: &PinUpdate, answer: RoomPin) {
         let mut shard = self.shard(sent.room);
-        let Some(entry) = shard.rooms.get_mut(&sent.room) else { return };
+        let Some(entry) = shard.rooms.get_mut(&sent.room) else {
+            return;
+        };
         if entry.pin != sent.pin && !answer.outranks(&entry.pin) {
             return;
         }
         let moved = entry.pin.upstream != answer.upstream;
         if moved {
             metrics::counter!("twinsite_sessions_contested_pins_total").increment(1);
-            self.emit(PinEvent::Changed { room: sent.room, upstream: answer.upstream.clone() });
+            self.emit(PinEvent::Changed {
+                room: sent.room,
+                upstream: answer.upstream.clone(),
+            });
         }
         entry.pin = answer;
         entry.vouched = self.runtime.now();
@@ -242,7 +271,10 @@ impl PinTable {
     pub(crate) fn adopt_from_peer(&self, room: RoomKey, heard: RoomPin, to_keep: bool) -> RoomPin {
         self.update(room, heard, !to_keep, |known, heard| {
             if *known == heard {
-                MergeOutcome::Yields { to: heard, confirmed: !to_keep }
+                MergeOutcome::Yields {
+                    to: heard,
+                    confirmed: !to_keep,
+                }
             } else {
                 MergeOutcome::of(known, heard, !to_keep)
             }
@@ -259,12 +291,19 @@ impl PinTable {
         token: Token,
     ) -> (RoomPin, bool) {
         let mut decided = true;
-        let fresh = RoomPin { upstream: proposal, version: VERSION_PROVISIONAL, token };
+        let fresh = RoomPin {
+            upstream: proposal,
+            version: VERSION_PROVISIONAL,
+            token,
+        };
         let pin = self.update(room, fresh, false, |known, fresh| {
             decided = Some(&known.upstream) == replace;
             let version = known.version.saturating_add(1);
             if decided {
-                MergeOutcome::Yields { to: RoomPin { version, ..fresh }, confirmed: false }
+                MergeOutcome::Yields {
+                    to: RoomPin { version, ..fresh },
+                    confirmed: false,
+                }
             } else {
                 MergeOutcome::Stands
             }
@@ -278,7 +317,10 @@ impl PinTable {
         let (pin, _) = self.decide(room, upstream.clone(), None, token);
         let stray = pin.upstream != *upstream;
         if stray {
-            self.emit(PinEvent::Changed { room, upstream: pin.upstream });
+            self.emit(PinEvent::Changed {
+                room,
+                upstream: pin.upstream,
+            });
             return stray;
         }
         let now = self.runtime.now();
@@ -322,7 +364,10 @@ impl PinTable {
                     }
                 };
                 if known.pin.upstream != pin.upstream {
-                    self.emit(PinEvent::Changed { room, upstream: pin.upstream.clone() });
+                    self.emit(PinEvent::Changed {
+                        room,
+                        upstream: pin.upstream.clone(),
+                    });
                 }
                 (known.pin, known.vouched, known.confirmed) = (pin.clone(), now, confirmed);
                 if !confirmed {
@@ -354,7 +399,11 @@ impl PinTable {
     /// lookup), then the least recently used. Rooms with a live tunnel of this node are never evicted; the
     /// number of tunnels bounds them.
     fn evict(&self, shard: &mut Shard, now: RuntimeInstant) {
-        let idle = shard.rooms.iter().filter(|(_, entry)| !entry.is_live(now)).take(EVICTION_SAMPLE);
+        let idle = shard
+            .rooms
+            .iter()
+            .filter(|(_, entry)| !entry.is_live(now))
+            .take(EVICTION_SAMPLE);
         let first = idle.min_by_key(|(_, entry)| (entry.proven, !entry.confirmed, entry.touched));
         if let Some(room) = first.map(|(room, _)| *room) {
             shard.remove(&room);
@@ -365,7 +414,9 @@ impl PinTable {
 
     /// Marks an upstream as lost. Pins that point to it must be confirmed again before their next use.
     pub(crate) fn upstream_lost(&self, upstream: &UpstreamName) {
-        self.lost.write().insert(upstream.clone(), self.runtime.now());
+        self.lost
+            .write()
+            .insert(upstream.clone(), self.runtime.now());
     }
 
     /// Takes all pins that were used since the last call.
@@ -375,9 +426,20 @@ impl PinTable {
         for shard in &self.shards {
             let mut shard = shard.lock();
             for room in std::mem::take(&mut shard.dirty) {
-                if let Some(entry) = shard.rooms.get(&room).filter(|entry| self.alive(entry, now)) {
-                    let list = if entry.proven { &mut taken.proven } else { &mut taken.unproven };
-                    list.push(PinUpdate { room, pin: entry.pin.clone() });
+                if let Some(entry) = shard
+                    .rooms
+                    .get(&room)
+                    .filter(|entry| self.alive(entry, now))
+                {
+                    let list = if entry.proven {
+                        &mut taken.proven
+                    } else {
+                        &mut taken.unproven
+                    };
+                    list.push(PinUpdate {
+                        room,
+                        pin: entry.pin.clone(),
+                    });
                 }
             }
         }
@@ -391,8 +453,15 @@ impl PinTable {
         for shard in &self.shards {
             let mut shard = shard.lock();
             for room in std::mem::take(&mut shard.unspread) {
-                if let Some(entry) = shard.rooms.get(&room).filter(|entry| self.alive(entry, now)) {
-                    taken.push(PinUpdate { room, pin: entry.pin.clone() });
+                if let Some(entry) = shard
+                    .rooms
+                    .get(&room)
+                    .filter(|entry| self.alive(entry, now))
+                {
+                    taken.push(PinUpdate {
+                        room,
+                        pin: entry.pin.clone(),
+                    });
                 }
             }
         }
@@ -421,10 +490,19 @@ impl PinTable {
     pub(crate) fn sweep(&self) {
         let now = self.runtime.now();
         // Drop losses older than the TTL: pins last confirmed before then leave memory now.
-        self.lost.write().retain(|_, at| now.since(*at) <= self.limits.ttl);
+        self.lost
+            .write()
+            .retain(|_, at| now.since(*at) <= self.limits.ttl);
         for shard in &self.shards {
-            let Shard { rooms, dirty, unspread } = &mut *shard.lock();
-            let over = rooms.iter().filter(|(_, entry)| !self.alive(entry, now)).map(|(room, _)| *room);
+            let Shard {
+                rooms,
+                dirty,
+                unspread,
+            } = &mut *shard.lock();
+            let over = rooms
+                .iter()
+                .filter(|(_, entry)| !self.alive(entry, now))
+                .map(|(room, _)| *room);
             // Emit events in sorted order, because the hash order differs between processes.
             for room in over.collect::<BTreeSet<_>>() {
                 rooms.remove(&room);
@@ -441,8 +519,14 @@ impl PinTable {
         let mut all = Vec::new();
         for shard in &self.shards {
             let shard = shard.lock();
-            let alive = shard.rooms.iter().filter(|(_, entry)| self.alive(entry, now));
-            all.extend(alive.map(|(room, entry)| PinUpdate { room: *room, pin: entry.pin.clone() }));
+            let alive = shard
+                .rooms
+                .iter()
+                .filter(|(_, entry)| self.alive(entry, now));
+            all.extend(alive.map(|(room, entry)| PinUpdate {
+                room: *room,
+                pin: entry.pin.clone(),
+            }));
         }
         // Sort, because the hash order differs between processes.
         all.sort_unstable_by_key(|update| update.room);
@@ -450,6 +534,9 @@ impl PinTable {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.lock().rooms.len()).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.lock().rooms.len())
+            .sum()
     }
 }

@@ -33,12 +33,23 @@ struct Usage {
 
 impl RoomRateLimiter {
     pub(crate) fn new(burst: u32, per_second: u32) -> Self {
-        let (each, burst) = (Duration::from_secs(1) / per_second.max(1), burst.max(1) as usize);
-        Self { each, budget: burst + burst / SHARE_FACTOR, usage: Mutex::default() }
+        let (each, burst) = (
+            Duration::from_secs(1) / per_second.max(1),
+            burst.max(1) as usize,
+        );
+        Self {
+            each,
+            budget: burst + burst / SHARE_FACTOR,
+            usage: Mutex::default(),
+        }
     }
 
     /// Acquires a permit to create one room. Returns `None` if the client has used up its share.
-    pub(crate) fn admit(&self, client: Option<IpAddr>, now: RuntimeInstant) -> Option<RoomPermit<'_>> {
+    pub(crate) fn admit(
+        &self,
+        client: Option<IpAddr>,
+        now: RuntimeInstant,
+    ) -> Option<RoomPermit<'_>> {
         let mut usage = self.usage.lock();
         while usage.next_refill <= now && usage.clients.pop_front().is_some() {
             usage.next_refill.0 += self.each;
@@ -46,13 +57,20 @@ impl RoomRateLimiter {
         if usage.clients.is_empty() {
             usage.next_refill = now + self.each;
         }
-        let used = usage.clients.iter().filter(|other| **other == client).count();
+        let used = usage
+            .clients
+            .iter()
+            .filter(|other| **other == client)
+            .count();
         if used >= SHARE_FACTOR * (self.budget - usage.clients.len()) {
             metrics::counter!("twinsite_sessions_new_rooms_refused_total").increment(1);
             return None;
         }
         usage.clients.push_back(client);
-        Some(RoomPermit { counted_in: Some(self), client })
+        Some(RoomPermit {
+            counted_in: Some(self),
+            client,
+        })
     }
 }
 
@@ -66,7 +84,10 @@ pub(crate) struct RoomPermit<'a> {
 impl RoomPermit<'_> {
     /// Returns a free permit, for an existing room.
     pub(crate) const fn uncounted() -> Self {
-        Self { counted_in: None, client: None }
+        Self {
+            counted_in: None,
+            client: None,
+        }
     }
 
     /// Consumes the permit after the room was created.
@@ -79,7 +100,11 @@ impl Drop for RoomPermit<'_> {
     fn drop(&mut self) {
         if let Some(all) = self.counted_in {
             let mut usage = all.usage.lock();
-            if let Some(index) = usage.clients.iter().rposition(|client| *client == self.client) {
+            if let Some(index) = usage
+                .clients
+                .iter()
+                .rposition(|client| *client == self.client)
+            {
                 usage.clients.remove(index);
             }
         }
@@ -108,11 +133,18 @@ mod tests {
     fn a_client_that_invents_rooms_leaves_a_share_for_others() {
         let rooms = RoomRateLimiter::new(1_000, 50);
         let create = |client: u8, tries, second| {
-            let admit =
-                |_| rooms.admit(Some([192, 0, 2, client].into()), BEGUN + Duration::from_secs(second));
+            let admit = |_| {
+                rooms.admit(
+                    Some([192, 0, 2, client].into()),
+                    BEGUN + Duration::from_secs(second),
+                )
+            };
             (0..tries).filter_map(admit).map(RoomPermit::spend).count()
         };
-        assert_eq!((create(1, 2_000, 0), create(1, 400, 1), create(2, 100, 1)), (1_000, 50, 100));
+        assert_eq!(
+            (create(1, 2_000, 0), create(1, 400, 1), create(2, 100, 1)),
+            (1_000, 50, 100)
+        );
         for second in 2..60 {
             create(1, 400, second);
             assert_eq!(create(2, 10, second), 10);
@@ -123,8 +155,20 @@ mod tests {
     fn permits_refill_over_time() {
         let rooms = RoomRateLimiter::new(1, 50);
         rooms.admit(None, BEGUN).unwrap().spend();
-        assert!(rooms.admit(None, BEGUN + Duration::from_millis(19)).is_none());
-        rooms.admit(None, BEGUN + Duration::from_millis(20)).unwrap().spend();
-        assert!(rooms.admit(None, BEGUN + Duration::from_millis(39)).is_none(), "one at a time");
+        assert!(
+            rooms
+                .admit(None, BEGUN + Duration::from_millis(19))
+                .is_none()
+        );
+        rooms
+            .admit(None, BEGUN + Duration::from_millis(20))
+            .unwrap()
+            .spend();
+        assert!(
+            rooms
+                .admit(None, BEGUN + Duration::from_millis(39))
+                .is_none(),
+            "one at a time"
+        );
     }
 }

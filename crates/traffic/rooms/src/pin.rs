@@ -42,7 +42,13 @@ impl RoomPin {
 /// The format of a pin in Redis: `VERSION TOKEN UPSTREAM`.
 impl fmt::Display for RoomPin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.version, sortable(self.token), self.upstream)
+        write!(
+            f,
+            "{} {} {}",
+            self.version,
+            sortable(self.token),
+            self.upstream
+        )
     }
 }
 
@@ -54,7 +60,11 @@ impl FromStr for RoomPin {
         let version = next()?.parse().map_err(|_| ())?;
         let token = next()?.parse().map_err(|_| ())?;
         let upstream = UpstreamName::new(next()?).map_err(|_| ())?;
-        Ok(Self { upstream, version, token })
+        Ok(Self {
+            upstream,
+            version,
+            token,
+        })
     }
 }
 
@@ -118,12 +128,22 @@ mod tests {
     use super::*;
 
     fn pin(upstream: &str, version: u64, epoch: u64) -> RoomPin {
-        RoomPin { upstream: UpstreamName::new(upstream).unwrap(), version, token: Token::new(1, epoch) }
+        RoomPin {
+            upstream: UpstreamName::new(upstream).unwrap(),
+            version,
+            token: Token::new(1, epoch),
+        }
     }
 
     #[test]
     fn of_two_different_pins_exactly_one_outranks_the_other() {
-        let all = [pin("a", 1, 1), pin("b", 1, 1), pin("a", 2, 1), pin("a", 1, 2), pin("c", 7, 0)];
+        let all = [
+            pin("a", 1, 1),
+            pin("b", 1, 1),
+            pin("a", 2, 1),
+            pin("a", 1, 2),
+            pin("c", 7, 0),
+        ];
         for (i, x) in all.iter().enumerate() {
             assert!(!x.outranks(x));
             for y in &all[i + 1..] {

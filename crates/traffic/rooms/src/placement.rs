@@ -54,7 +54,9 @@ impl Inner {
     ) -> Result<PlacementResult, PlacementError> {
         let limit = self.options.store_timeout * WHOLE_TIMES;
         if let Some(mut decision) = self.join(&query, &proposal)
-            && let Some(Ok(decision)) = self.timeout(limit, decision.wait_for(Option::is_some)).await
+            && let Some(Ok(decision)) = self
+                .timeout(limit, decision.wait_for(Option::is_some))
+                .await
             && let Some(decision) = decision.clone()
         {
             return decision;
@@ -72,24 +74,41 @@ impl Inner {
         let deadline = begun + share(self.options.store_timeout * WHOLE_TIMES, DECISION_SHARE);
         let store_deadline = begun + self.options.store_timeout;
         if let Some(pin) = self.store.replica(query.room) {
-            let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
+            let pin = self
+                .table
+                .adopt_placement(query.room, pin, query.replace.as_ref());
             if query.is_met_by(&pin) {
                 return Ok(placed(pin, PlacementSource::Store));
             }
         }
         if self.knows_no_quorum() {
-            return self.find_existing(query, store_deadline, deadline, PlacementError::QuorumUnknown).await;
+            return self
+                .find_existing(
+                    query,
+                    store_deadline,
+                    deadline,
+                    PlacementError::QuorumUnknown,
+                )
+                .await;
         }
         let mut peers_complete = None;
         if self.store_may_have_forgotten() {
-            match self.ask_peers(query, deadline.min(begun + ASK_FIRST_MAX)).await {
+            match self
+                .ask_peers(query, deadline.min(begun + ASK_FIRST_MAX))
+                .await
+            {
                 PeerLookup::Found(found) => return Ok(found),
                 PeerLookup::Unknown { complete } => peers_complete = Some(complete),
             }
         }
         let Ok(admitted) = self.admit(query) else {
             return self
-                .find_existing(query, store_deadline, deadline, PlacementError::TooManyNewRooms)
+                .find_existing(
+                    query,
+                    store_deadline,
+                    deadline,
+                    PlacementError::TooManyNewRooms,
+                )
                 .await;
         };
         // Check the deadline, because after a process pause the peers' earlier answers are stale.
@@ -102,17 +121,25 @@ impl Inner {
                 ttl: self.ttl_of(query),
                 peers_asked: peers_complete == Some(true),
             };
-            let Some(answer) = self.timeout_at(store_deadline, self.store.place(request)).await else {
+            let Some(answer) = self
+                .timeout_at(store_deadline, self.store.place(request))
+                .await
+            else {
                 self.store_breaker.note_timeout(self.now());
                 break;
             };
             self.store_breaker.note_answer();
             match answer {
                 Ok(Placement::At { pin, new }) => {
-                    let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
+                    let pin = self
+                        .table
+                        .adopt_placement(query.room, pin, query.replace.as_ref());
                     if new {
                         admitted.spend();
-                        self.queue_gossip(PinUpdate { room: query.room, pin: pin.clone() });
+                        self.queue_gossip(PinUpdate {
+                            room: query.room,
+                            pin: pin.clone(),
+                        });
                     }
                     return Ok(placed(pin, PlacementSource::Store));
                 }
@@ -123,8 +150,12 @@ impl Inner {
                         PeerLookup::Unknown { complete } => peers_complete = Some(complete),
                     }
                 }
-                Ok(Placement::Stale { known: Some(pin), .. }) if query.is_met_by(&pin) => {
-                    let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
+                Ok(Placement::Stale {
+                    known: Some(pin), ..
+                }) if query.is_met_by(&pin) => {
+                    let pin = self
+                        .table
+                        .adopt_placement(query.room, pin, query.replace.as_ref());
                     return Ok(placed(pin, PlacementSource::Store));
                 }
                 Ok(Placement::Stale { seen, .. }) => {
@@ -157,13 +188,19 @@ impl Inner {
         if query.replace.is_some() || self.table.peek(query.room).is_some() {
             return Ok(RoomPermit::uncounted());
         }
-        self.new_rooms.admit(query.client, self.now()).ok_or(PlacementError::TooManyNewRooms)
+        self.new_rooms
+            .admit(query.client, self.now())
+            .ok_or(PlacementError::TooManyNewRooms)
     }
 
     /// Returns the full TTL for a proven or moving room, and the short TTL for a new one.
     fn ttl_of(&self, query: &PlacementQuery) -> Duration {
         let known = query.replace.is_some() || self.table.is_proven(query.room);
-        if known { self.options.room_ttl } else { self.options.unproven_ttl() }
+        if known {
+            self.options.room_ttl
+        } else {
+            self.options.unproven_ttl()
+        }
     }
 
     /// Looks up an existing room without placing a new one.
@@ -176,11 +213,15 @@ impl Inner {
     ) -> Result<PlacementResult, PlacementError> {
         let mut certainly_new = false;
         if self.store_answers()
-            && let Some(Ok(known)) = self.timeout_at(store_deadline, self.store.get(query.room)).await
+            && let Some(Ok(known)) = self
+                .timeout_at(store_deadline, self.store.get(query.room))
+                .await
         {
             certainly_new = known.is_none() && !self.store_may_have_forgotten();
             if let Some(pin) = known.filter(|pin| query.is_met_by(pin)) {
-                let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
+                let pin = self
+                    .table
+                    .adopt_placement(query.room, pin, query.replace.as_ref());
                 return Ok(placed(pin, PlacementSource::Store));
             }
         }
@@ -191,8 +232,13 @@ impl Inner {
             return Ok(found);
         }
         // An untrusted pin from memory is better than making the room unreachable.
-        let known = self.table.peek(query.room).filter(|pin| query.is_met_by(pin));
-        known.map(|pin| placed(pin, PlacementSource::Memory)).ok_or(otherwise)
+        let known = self
+            .table
+            .peek(query.room)
+            .filter(|pin| query.is_met_by(pin));
+        known
+            .map(|pin| placed(pin, PlacementSource::Memory))
+            .ok_or(otherwise)
     }
 
     async fn ask_peers(&self, query: &PlacementQuery, until: RuntimeInstant) -> PeerLookup {
@@ -200,9 +246,13 @@ impl Inner {
         if timeout.is_zero() {
             return PeerLookup::Unknown { complete: false };
         }
-        let response = self.timeout_at(until, self.spread.ask_peers(query.room, timeout)).await;
+        let response = self
+            .timeout_at(until, self.spread.ask_peers(query.room, timeout))
+            .await;
         let PeersAnswer { pin, complete } = response.unwrap_or_default();
-        let Some(heard) = pin else { return PeerLookup::Unknown { complete } };
+        let Some(heard) = pin else {
+            return PeerLookup::Unknown { complete };
+        };
         // Adopt the pin even if it names the upstream being replaced, because the replacement must exceed its version.
         let pin = self.table.adopt_from_peer(query.room, heard, true);
         if query.is_met_by(&pin) {
@@ -230,28 +280,43 @@ impl Inner {
         admitted: RoomPermit<'_>,
     ) -> Result<PlacementResult, PlacementError> {
         if self.knows_no_quorum() {
-            let known = self.table.peek(query.room).filter(|pin| query.is_met_by(pin));
+            let known = self
+                .table
+                .peek(query.room)
+                .filter(|pin| query.is_met_by(pin));
             return known
                 .map(|pin| placed(pin, PlacementSource::Memory))
                 .ok_or(PlacementError::QuorumUnknown);
         }
-        let (pin, new) = self.table.decide(query.room, proposal, query.replace.as_ref(), self.token());
+        let (pin, new) =
+            self.table
+                .decide(query.room, proposal, query.replace.as_ref(), self.token());
         if !new {
             return Ok(placed(pin, PlacementSource::Memory));
         }
         admitted.spend();
-        self.queue_gossip(PinUpdate { room: query.room, pin: pin.clone() });
+        self.queue_gossip(PinUpdate {
+            room: query.room,
+            pin: pin.clone(),
+        });
         self.keep_soon.notify_one();
         Ok(placed(pin, PlacementSource::Proposal))
     }
 
     async fn token_reaches(&self, seen: Token, until: RuntimeInstant) -> bool {
         let mut view = self.view.clone();
-        matches!(self.timeout_at(until, view.wait_for(|view| view.token >= seen)).await, Some(Ok(_)))
+        matches!(
+            self.timeout_at(until, view.wait_for(|view| view.token >= seen))
+                .await,
+            Some(Ok(_))
+        )
     }
 }
 
 fn placed(pin: RoomPin, by: PlacementSource) -> PlacementResult {
     metrics::counter!("twinsite_sessions_placements_total", "by" => by.as_str()).increment(1);
-    PlacementResult { upstream: pin.upstream, by }
+    PlacementResult {
+        upstream: pin.upstream,
+        by,
+    }
 }

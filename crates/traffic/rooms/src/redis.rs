@@ -16,7 +16,8 @@ pub use server::{RedisCredentials, RedisServer, RedisStream};
 use crate::pin::{NodeConnections, PIN_BATCH_MAX, PinUpdate, RoomPin, sortable};
 use crate::runtime::BoxFuture;
 use crate::store::{
-    LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError, StoreStatus,
+    LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError,
+    StoreStatus,
 };
 use connection::{ConnectionManager, StoreConnection};
 use redis::{FromRedisValue, ScriptInvocation, Value};
@@ -83,16 +84,22 @@ impl RedisStore {
     }
 
     fn live(&self) -> Result<Arc<StoreConnection>, StoreError> {
-        self.link.live.load_full().ok_or_else(|| match *self.link.status.borrow() {
-            StoreStatus::Down { why, .. } => StoreError::Away(why),
-            StoreStatus::Up { .. } => StoreError::Away(StoreDownReason::Closed),
-        })
+        self.link
+            .live
+            .load_full()
+            .ok_or_else(|| match *self.link.status.borrow() {
+                StoreStatus::Down { why, .. } => StoreError::Away(why),
+                StoreStatus::Up { .. } => StoreError::Away(StoreDownReason::Closed),
+            })
     }
 
     /// Adds the arguments that every writing script takes first.
     fn begin(&self, call: &mut ScriptInvocation<'_>, token: Token) {
         let node = self.link.config.node.0;
-        call.arg(sortable(token)).arg(self.link.not_after()).arg(node).arg(self.link.audit_entries());
+        call.arg(sortable(token))
+            .arg(self.link.not_after())
+            .arg(node)
+            .arg(self.link.audit_entries());
     }
 
     async fn run(&self, call: &ScriptInvocation<'_>) -> Result<Vec<String>, StoreError> {
@@ -146,12 +153,15 @@ impl RedisStore {
 }
 
 fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1)
+    u64::try_from(duration.as_millis())
+        .unwrap_or(u64::MAX)
+        .max(1)
 }
 
 /// Parses a value from Redis. Any client may have written it, so it may be malformed.
 fn parse<T: std::str::FromStr>(text: &str) -> Result<T, StoreError> {
-    text.parse().map_err(|_| StoreError::Away(StoreDownReason::Protocol))
+    text.parse()
+        .map_err(|_| StoreError::Away(StoreDownReason::Protocol))
 }
 
 impl PinStore for RedisStore {
@@ -163,17 +173,26 @@ impl PinStore for RedisStore {
             self.begin(&mut call, request.token);
             call.arg(request.proposal.as_str());
             call.arg(request.replace.as_ref().map_or("", UpstreamName::as_str));
-            call.arg(millis(request.ttl)).arg(u8::from(request.peers_asked));
-            call.arg(millis(self.link.config.settle)).arg(request.room.to_string());
+            call.arg(millis(request.ttl))
+                .arg(u8::from(request.peers_asked));
+            call.arg(millis(self.link.config.settle))
+                .arg(request.room.to_string());
             let answer = self.run(&call).await?;
             let words: Vec<&str> = answer.iter().map(String::as_str).collect();
             match words.as_slice() {
-                ["NEW", pin] => Ok(Placement::At { pin: parse(pin)?, new: true }),
-                ["KEPT", pin] => Ok(Placement::At { pin: parse(pin)?, new: false }),
+                ["NEW", pin] => Ok(Placement::At {
+                    pin: parse(pin)?,
+                    new: true,
+                }),
+                ["KEPT", pin] => Ok(Placement::At {
+                    pin: parse(pin)?,
+                    new: false,
+                }),
                 ["ASK"] => Ok(Placement::AskPeersFirst),
-                ["STALE", seen, known] => {
-                    Ok(Placement::Stale { seen: parse(seen)?, known: known.parse().ok() })
-                }
+                ["STALE", seen, known] => Ok(Placement::Stale {
+                    seen: parse(seen)?,
+                    known: known.parse().ok(),
+                }),
                 _ => Err(StoreError::Away(StoreDownReason::Protocol)),
             }
         })
@@ -181,7 +200,9 @@ impl PinStore for RedisStore {
 
     fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>> {
         Box::pin(async move {
-            let pin: Option<String> = self.ask(redis::cmd("GET").arg(self.link.keys.pin(room))).await?;
+            let pin: Option<String> = self
+                .ask(redis::cmd("GET").arg(self.link.keys.pin(room)))
+                .await?;
             Ok(pin.and_then(|pin| pin.parse().ok()))
         })
     }
@@ -202,7 +223,9 @@ impl PinStore for RedisStore {
             self.begin(&mut call, token);
             call.arg(millis(ttl));
             for PinUpdate { pin, .. } in pins {
-                call.arg(pin.version).arg(sortable(pin.token)).arg(pin.upstream.as_str());
+                call.arg(pin.version)
+                    .arg(sortable(pin.token))
+                    .arg(pin.upstream.as_str());
             }
             let answer = self.write(&call).await?;
             let Some((blank, stored)) = answer.split_first() else {
@@ -210,7 +233,9 @@ impl PinStore for RedisStore {
             };
             if blank == "1" {
                 // Redis was emptied since the last heartbeat. This batch is stored; the node's other pins must follow.
-                self.link.incarnations.send_modify(|incarnation| *incarnation += 1);
+                self.link
+                    .incarnations
+                    .send_modify(|incarnation| *incarnation += 1);
             }
             stored.iter().map(|pin| parse(pin)).collect()
         })
@@ -221,16 +246,30 @@ impl PinStore for RedisStore {
         Box::pin(async move {
             let prefix = &self.link.keys.pins;
             let mut scan = redis::cmd("SCAN");
-            scan.arg(from.0).arg("MATCH").arg(format!("{prefix}*")).arg("COUNT").arg(SCAN_STEP);
+            scan.arg(from.0)
+                .arg("MATCH")
+                .arg(format!("{prefix}*"))
+                .arg("COUNT")
+                .arg(SCAN_STEP);
             let (next, keys): (u64, Vec<String>) = self.ask(&scan).await?;
-            let mut loaded = PinPage { pins: Vec::new(), next: (next != 0).then_some(LoadCursor(next)) };
+            let mut loaded = PinPage {
+                pins: Vec::new(),
+                next: (next != 0).then_some(LoadCursor(next)),
+            };
             if !keys.is_empty() {
                 let pins: Vec<Value> = self.ask(redis::cmd("MGET").arg(&keys)).await?;
-                let pins = pins.into_iter().map(redis::from_redis_value::<Option<String>>);
-                loaded.pins.extend(keys.iter().zip(pins).filter_map(|(key, pin)| {
-                    let room = key.strip_prefix(prefix.as_str())?.parse().ok()?;
-                    Some(PinUpdate { room, pin: pin.ok()??.parse().ok()? })
-                }));
+                let pins = pins
+                    .into_iter()
+                    .map(redis::from_redis_value::<Option<String>>);
+                loaded
+                    .pins
+                    .extend(keys.iter().zip(pins).filter_map(|(key, pin)| {
+                        let room = key.strip_prefix(prefix.as_str())?.parse().ok()?;
+                        Some(PinUpdate {
+                            room,
+                            pin: pin.ok()??.parse().ok()?,
+                        })
+                    }));
             }
             Ok(loaded)
         })
@@ -247,11 +286,23 @@ impl PinStore for RedisStore {
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            let upstreams =
-                counts.upstreams.iter().map(|(name, n)| (format!("upstream:{name}"), n.to_string()));
-            let rooms = counts.rooms.iter().map(|(room, n)| (format!("room:{room}"), n.to_string()));
+            let upstreams = counts
+                .upstreams
+                .iter()
+                .map(|(name, n)| (format!("upstream:{name}"), n.to_string()));
+            let rooms = counts
+                .rooms
+                .iter()
+                .map(|(room, n)| (format!("room:{room}"), n.to_string()));
             let entries = upstreams.chain(rooms).collect();
-            self.replace_hash(&self.link.keys.connections, "connections", entries, token, ttl).await
+            self.replace_hash(
+                &self.link.keys.connections,
+                "connections",
+                entries,
+                token,
+                ttl,
+            )
+            .await
         })
     }
 
@@ -262,9 +313,12 @@ impl PinStore for RedisStore {
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            let entries =
-                drains.iter().map(|(name, since)| (name.to_string(), since.0.to_string())).collect();
-            self.replace_hash(&self.link.keys.drains, "drains", entries, token, ttl).await
+            let entries = drains
+                .iter()
+                .map(|(name, since)| (name.to_string(), since.0.to_string()))
+                .collect();
+            self.replace_hash(&self.link.keys.drains, "drains", entries, token, ttl)
+                .await
         })
     }
 

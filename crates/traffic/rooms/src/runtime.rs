@@ -49,7 +49,10 @@ pub(crate) struct TokioAdapter {
 
 impl TokioAdapter {
     pub(crate) fn current() -> Self {
-        Self { begun: Instant::now(), handle: tokio::runtime::Handle::current() }
+        Self {
+            begun: Instant::now(),
+            handle: tokio::runtime::Handle::current(),
+        }
     }
 }
 
@@ -90,7 +93,10 @@ pub(crate) struct IntervalTimer {
 
 impl IntervalTimer {
     pub(crate) fn new(runtime: &dyn Runtime, every: Duration) -> Self {
-        Self { every, next: runtime.sleep(Duration::ZERO) }
+        Self {
+            every,
+            next: runtime.sleep(Duration::ZERO),
+        }
     }
 
     /// Waits for the next tick. Cancel-safe.

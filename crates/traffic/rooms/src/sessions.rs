@@ -6,8 +6,8 @@ use crate::memory::PinTable;
 use crate::new_rooms::RoomRateLimiter;
 use crate::options::{ClusterView, SessionsOptions};
 use crate::pin::{
-    CONNECTION_ROOMS_MAX, Gossip, NodeConnections, PIN_BATCH_MAX, PeerConnectionCounts, PinEvent, PinUpdate,
-    RoomPin,
+    CONNECTION_ROOMS_MAX, Gossip, NodeConnections, PIN_BATCH_MAX, PeerConnectionCounts, PinEvent,
+    PinUpdate, RoomPin,
 };
 use crate::query::{PlacementError, PlacementQuery, PlacementResult};
 use crate::runtime::{Runtime, TokioAdapter};
@@ -38,7 +38,13 @@ impl Sessions {
         spread: Arc<dyn PeerGossip>,
         view: watch::Receiver<ClusterView>,
     ) -> Self {
-        Self::start_on(Arc::new(TokioAdapter::current()), options, store, spread, view)
+        Self::start_on(
+            Arc::new(TokioAdapter::current()),
+            options,
+            store,
+            spread,
+            view,
+        )
     }
 
     /// Starts the service on another runtime.
@@ -71,8 +77,15 @@ impl Sessions {
             runtime,
             options,
         });
-        let background = Arc::new(BackgroundTasks::start(&inner, news_queue, inner.incarnations.clone()));
-        Self { inner, _background: background }
+        let background = Arc::new(BackgroundTasks::start(
+            &inner,
+            news_queue,
+            inner.incarnations.clone(),
+        ));
+        Self {
+            inner,
+            _background: background,
+        }
     }
 
     /// Returns the room's upstream from memory, without waiting. Counts as use of the room. On `None`, call
@@ -104,7 +117,11 @@ impl Sessions {
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
     ) -> Result<PlacementResult, PlacementError> {
-        let query = PlacementQuery { room, replace, client };
+        let query = PlacementQuery {
+            room,
+            replace,
+            client,
+        };
         if let Some(placed) = self.inner.remembered(&query) {
             return Ok(placed);
         }
@@ -116,8 +133,10 @@ impl Sessions {
     /// contradict their pin. The proxy is notified of those rooms' upstreams again.
     pub fn observe_live(&self, rooms: impl IntoIterator<Item = (RoomKey, UpstreamName)>) -> usize {
         let token = self.inner.token();
-        let strays =
-            rooms.into_iter().filter(|(room, at)| self.inner.table.touch_live(*room, at, token)).count();
+        let strays = rooms
+            .into_iter()
+            .filter(|(room, at)| self.inner.table.touch_live(*room, at, token))
+            .count();
         metrics::gauge!("twinsite_sessions_stray_tunnels").set(strays as f64);
         strays
     }
@@ -141,7 +160,9 @@ impl Sessions {
     /// Handles a gossip message from a peer. Pins beyond [`PIN_BATCH_MAX`] are ignored.
     pub fn receive(&self, gossip: Gossip) {
         for update in gossip.pins.into_iter().take(PIN_BATCH_MAX) {
-            self.inner.table.adopt_from_peer(update.room, update.pin, false);
+            self.inner
+                .table
+                .adopt_from_peer(update.room, update.pin, false);
         }
         if let Some(mut counts) = gossip.connections {
             bound_rooms(&mut counts);
@@ -163,7 +184,9 @@ impl Sessions {
 
     /// Subscribes to future pin changes.
     pub fn subscribe(&self) -> PinFeed {
-        PinFeed { events: self.inner.table.subscribe() }
+        PinFeed {
+            events: self.inner.table.subscribe(),
+        }
     }
 
     /// All live pins in memory.
@@ -192,9 +215,14 @@ impl Sessions {
         let now = self.inner.now();
         let mut heard = self.inner.heard.lock();
         heard.retain(|_, heard| heard.expires > now);
-        let mut all: BTreeMap<_, _> =
-            heard.iter().map(|(node, heard)| (*node, heard.counts.clone())).collect();
-        all.insert(self.inner.options.node, self.inner.own_connections.lock().clone());
+        let mut all: BTreeMap<_, _> = heard
+            .iter()
+            .map(|(node, heard)| (*node, heard.counts.clone()))
+            .collect();
+        all.insert(
+            self.inner.options.node,
+            self.inner.own_connections.lock().clone(),
+        );
         all
     }
 

@@ -51,7 +51,11 @@ impl Inner {
         self.runtime.now()
     }
 
-    pub(crate) async fn timeout<T>(&self, duration: Duration, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn timeout<T>(
+        &self,
+        duration: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         timeout(&*self.runtime, duration, work).await
     }
 
@@ -68,7 +72,9 @@ impl Inner {
     }
 
     pub(crate) fn store_may_have_forgotten(&self) -> bool {
-        let Some(incarnations) = &self.incarnations else { return false };
+        let Some(incarnations) = &self.incarnations else {
+            return false;
+        };
         *incarnations.borrow() != self.kept_incarnation.load(Ordering::Acquire)
             || self.now().since(*self.kept_since.lock()) < self.options.settle
     }
@@ -87,7 +93,10 @@ impl Inner {
         query: &PlacementQuery,
         proposal: &UpstreamName,
     ) -> Option<watch::Receiver<Decision>> {
-        let key = PlacementQuery { client: None, ..query.clone() };
+        let key = PlacementQuery {
+            client: None,
+            ..query.clone()
+        };
         let mut deciding = self.deciding.lock();
         if let Some(decision) = deciding.get(&key) {
             return Some(decision.clone());

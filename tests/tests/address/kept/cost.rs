@@ -14,13 +14,19 @@ use twinsite_tests::{in_namespace, time_limit};
 fn ten_thousand_websockets_outlast_a_move() {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let sockets = (files.saturating_sub(2_000) / 2).min(9_900) as usize;
-    let Some(fixture) = start(false, false, sockets) else { return };
+    let Some(fixture) = start(false, false, sockets) else {
+        return;
+    };
     let measure = |when| {
         let time = || ["gra-1", "sbg-1"].map(|node| processor_time(&fixture, node));
         let (before, began) = (time(), Instant::now());
         std::thread::sleep(10 * SECOND);
         let (after, took) = (time(), began.elapsed());
-        let cores = [0, 1].map(|node| after[node].saturating_sub(before[node]).div_duration_f64(took));
+        let cores = [0, 1].map(|node| {
+            after[node]
+                .saturating_sub(before[node])
+                .div_duration_f64(took)
+        });
         println!("{sockets} {when}: cores of gra-1 and sbg-1 {cores:.2?}");
     };
     measure("direct");
@@ -28,37 +34,61 @@ fn ten_thousand_websockets_outlast_a_move() {
     measure("relayed");
     let mut closed = fixture.wait_for_data(SOON);
     closed.retain(|(_, record)| record.closes > 0);
-    assert!(closed.is_empty(), "{} were closed, first {:?}", closed.len(), closed.first());
+    assert!(
+        closed.is_empty(),
+        "{} were closed, first {:?}",
+        closed.len(),
+        closed.first()
+    );
 }
 
 #[test]
 fn a_relayed_message_takes_one_more_round_trip_between_the_sites() {
-    let Some(fixture) = start(false, false, 200) else { return };
+    let Some(fixture) = start(false, false, 200) else {
+        return;
+    };
     let round_trips = || {
-        let records = fixture.wait_for_data(SOON).into_iter().filter(|(kind, _)| *kind == Kind::Talking);
-        records.map(|(_, record)| record.last_pause).collect::<Vec<_>>()
+        let records = fixture
+            .wait_for_data(SOON)
+            .into_iter()
+            .filter(|(kind, _)| *kind == Kind::Talking);
+        records
+            .map(|(_, record)| record.last_pause)
+            .collect::<Vec<_>>()
     };
     let direct = round_trips();
     fixture.switch_to("sbg-1");
     fixture.wait_for_data(SOON);
-    let mut added: Vec<_> =
-        round_trips().iter().zip(direct).map(|(relayed, direct)| relayed.saturating_sub(direct)).collect();
+    let mut added: Vec<_> = round_trips()
+        .iter()
+        .zip(direct)
+        .map(|(relayed, direct)| relayed.saturating_sub(direct))
+        .collect();
     added.sort_unstable();
     let peer = SocketAddr::new(fixture.private_address("gra-1"), PEER_PORT);
     let connect = move || {
-        Some(Instant::now()).filter(|_| TcpStream::connect(peer).is_ok()).map(|began| began.elapsed())
+        Some(Instant::now())
+            .filter(|_| TcpStream::connect(peer).is_ok())
+            .map(|began| began.elapsed())
     };
-    let mut link: Vec<_> =
-        in_namespace(&fixture.lab.namespace("sbg-1"), move || (0..21).filter_map(|_| connect()).collect());
+    let mut link: Vec<_> = in_namespace(&fixture.lab.namespace("sbg-1"), move || {
+        (0..21).filter_map(|_| connect()).collect()
+    });
     link.sort_unstable();
     let link = link[10];
-    println!("the relay adds {:.1?} in the median; the link takes {link:.1?}", added[100]);
+    println!(
+        "the relay adds {:.1?} in the median; the link takes {link:.1?}",
+        added[100]
+    );
     assert!(added[100] < time_limit(link + Duration::from_millis(1)));
 }
 
 /// Returns the processor time of all processes on a host.
 fn processor_time(fixture: &Fixture, host: &str) -> Duration {
-    let pids = fixture.lab.run_on(host, &format!("ip netns pids {}", fixture.lab.namespace(host)));
+    let pids = fixture.lab.run_on(
+        host,
+        &format!("ip netns pids {}", fixture.lab.namespace(host)),
+    );
     let ticks = pids.lines().filter_map(|pid| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         Some(

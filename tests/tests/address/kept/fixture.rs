@@ -48,28 +48,66 @@ impl Drop for LogsAfterPanic {
 impl Fixture {
     pub(super) fn start(is_ipv6: bool, is_routed: bool) -> Self {
         let files = getrlimit(Resource::Nofile);
-        setrlimit(Resource::Nofile, rustix::process::Rlimit { current: files.maximum, ..files }).unwrap();
-        let options = ["--https", "--instances-per-site", "1", "--announce", "site", "--ipv6"];
-        let lab = PersistentLab::up("kept", &options[..5 + usize::from(is_ipv6)], &[("RUST_LOG", "info")]);
+        setrlimit(
+            Resource::Nofile,
+            rustix::process::Rlimit {
+                current: files.maximum,
+                ..files
+            },
+        )
+        .unwrap();
+        let options = [
+            "--https",
+            "--instances-per-site",
+            "1",
+            "--announce",
+            "site",
+            "--ipv6",
+        ];
+        let lab = PersistentLab::up(
+            "kept",
+            &options[..5 + usize::from(is_ipv6)],
+            &[("RUST_LOG", "info")],
+        );
         for (from, to) in [("gra", "sbg"), ("sbg", "gra")] {
             lab.done("link", &[from, to, "--delay", "5ms"]);
         }
-        let (mut spec, records) =
-            (from_toml(&lab.ask(&["spec", "show"]).assert_success().out).unwrap(), Records::default());
+        let (mut spec, records) = (
+            from_toml(&lab.ask(&["spec", "show"]).assert_success().out).unwrap(),
+            Records::default(),
+        );
         let upstreams = spec.upstreams.iter_mut().map(|upstream| {
-            let address = SocketAddr::new(address_of(&lab, upstream.name.as_str(), "eth1"), UPSTREAM_PORT);
+            let address = SocketAddr::new(
+                address_of(&lab, upstream.name.as_str(), "eth1"),
+                UPSTREAM_PORT,
+            );
             upstream.address = address.to_string();
-            start_upstream(&lab.namespace(upstream.name.as_str()), address, records.clone())
+            start_upstream(
+                &lab.namespace(upstream.name.as_str()),
+                address,
+                records.clone(),
+            )
         });
         let upstreams = upstreams.collect();
-        let hardware = CANDIDATES
-            .map(|host| (host, lab.run_on(host, "cat /sys/class/net/eth0/address").trim().to_owned()));
+        let hardware = CANDIDATES.map(|host| {
+            (
+                host,
+                lab.run_on(host, "cat /sys/class/net/eth0/address")
+                    .trim()
+                    .to_owned(),
+            )
+        });
         let hardware = BTreeMap::from(hardware);
         let provider = is_routed.then(|| use_provider(&lab, &mut spec, hardware.clone()));
         lab.apply(&spec);
         let (address, router) = (spec.floating_ips[0].address, lab.namespace("clients"));
         let authority = lab.directory().join("ca.pem");
-        let clients = Clients::new(&router, SocketAddr::new(address, HTTPS_PORT), &authority, records);
+        let clients = Clients::new(
+            &router,
+            SocketAddr::new(address, HTTPS_PORT),
+            &authority,
+            records,
+        );
         let logs = LogsAfterPanic(lab.directory());
         let this = Self {
             _logs: logs,
@@ -131,12 +169,17 @@ impl Fixture {
     /// Adds a rule in a chain of its own. `hook` has the chain's type, hook and priority.
     pub(super) fn add_rule(&self, host: &str, hook: &str, rule: &str) {
         let chain = format!("inet test chain{}", fastrand::u32(..));
-        self.nft(host, &format!("add chain {chain} {{ type {hook}; }}\nadd rule {chain} {rule}"));
+        self.nft(
+            host,
+            &format!("add chain {chain} {{ type {hook}; }}\nadd rule {chain} {rule}"),
+        );
     }
 
     pub(super) fn switch_to(&self, node: &str) {
         if owner(&self.settle()).unwrap() != node {
-            retry("a switchover", SOON, || succeeded(self.lab.ask(&["switchover", "--to", node])));
+            retry("a switchover", SOON, || {
+                succeeded(self.lab.ask(&["switchover", "--to", node]))
+            });
         }
     }
 
@@ -151,7 +194,11 @@ impl Fixture {
     pub(super) fn reload(&self, node: &str) {
         self.settle();
         retry("a reload", SOON, || {
-            succeeded(run(&["reload", "--config", self.config(node).to_str().unwrap()]))
+            succeeded(run(&[
+                "reload",
+                "--config",
+                self.config(node).to_str().unwrap(),
+            ]))
         });
     }
 
@@ -160,15 +207,22 @@ impl Fixture {
         let began = Instant::now();
         retry("data for every client", limit, || {
             let records = self.clients.records.all();
-            let waiting: Vec<_> =
-                records.iter().filter(|(_, it)| it.heard_at.is_none_or(|at| at < began)).collect();
-            let problem = waiting.first().map(|first| format!("{} wait, such as {first:?}", waiting.len()));
+            let waiting: Vec<_> = records
+                .iter()
+                .filter(|(_, it)| it.heard_at.is_none_or(|at| at < began))
+                .collect();
+            let problem = waiting
+                .first()
+                .map(|first| format!("{} wait, such as {first:?}", waiting.len()));
             problem.map_or(Ok(records), Err)
         })
     }
 
     pub(super) fn closes(&self) -> usize {
-        self.wait_for_data(SOON).iter().map(|(_, record)| record.closes).sum()
+        self.wait_for_data(SOON)
+            .iter()
+            .map(|(_, record)| record.closes)
+            .sum()
     }
 
     /// Returns the hosts that have sent from the address since the last call.
@@ -187,14 +241,20 @@ impl Fixture {
 }
 
 fn succeeded(output: CommandOutput) -> Result<(), String> {
-    if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
+    if output.code == 0 {
+        Ok(())
+    } else {
+        Err(output.out + &output.err)
+    }
 }
 
 fn address_of(lab: &PersistentLab, host: &str, interface: &str) -> IpAddr {
     let listed: Value =
-        serde_json::from_str(&lab.run_on(host, &format!("ip -json address show dev {interface}"))).unwrap();
+        serde_json::from_str(&lab.run_on(host, &format!("ip -json address show dev {interface}")))
+            .unwrap();
     let mut addresses = listed[0]["addr_info"].as_array().unwrap().iter();
-    let own = addresses.find(|it| it["scope"] == "global" && it["prefixlen"] != 32 && it["prefixlen"] != 128);
+    let own = addresses
+        .find(|it| it["scope"] == "global" && it["prefixlen"] != 32 && it["prefixlen"] != 128);
     own.unwrap()["local"].as_str().unwrap().parse().unwrap()
 }
 
@@ -205,7 +265,11 @@ fn use_provider(
     hardware: BTreeMap<&'static str, String>,
 ) -> ExecProvider {
     let ip = &mut spec.floating_ips[0];
-    let (address, family) = if ip.address.is_ipv4() { ("10.88.0.99", "ip") } else { ("fd88::99", "ip6") };
+    let (address, family) = if ip.address.is_ipv4() {
+        ("10.88.0.99", "ip")
+    } else {
+        ("fd88::99", "ip6")
+    };
     (ip.address, ip.provider) = (address.parse().unwrap(), ProviderKind::Exec);
     ip.interface = Some("lo".to_owned().try_into().unwrap());
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
@@ -216,7 +280,10 @@ fn use_provider(
         BTreeMap::from(CANDIDATES.map(|host| (host, address_of(lab, host, "eth0")))),
     );
     let provider = ExecProvider::start(&lab.directory(), Duration::from_millis(500), move |to| {
-        let rule = format!("iifname br0 {family} saddr {address} ether saddr != {} drop", hardware[to]);
+        let rule = format!(
+            "iifname br0 {family} saddr {address} ether saddr != {} drop",
+            hardware[to]
+        );
         let table = format!(
             "table inet sources {{\nchain rules {{\ntype filter hook prerouting priority 0\n{rule}\n}}\n}}"
         );
@@ -245,9 +312,17 @@ fn watch_senders(
     hardware: BTreeMap<&'static str, String>,
 ) -> Arc<Mutex<Vec<&'static str>>> {
     let mut frames = in_namespace(router, || {
-        let bridge = pnet_datalink::interfaces().into_iter().find(|it| it.name == "br0").unwrap();
-        let config = pnet_datalink::Config { promiscuous: false, ..pnet_datalink::Config::default() };
-        let Ok(pnet_datalink::Channel::Ethernet(_, frames)) = pnet_datalink::channel(&bridge, config) else {
+        let bridge = pnet_datalink::interfaces()
+            .into_iter()
+            .find(|it| it.name == "br0")
+            .unwrap();
+        let config = pnet_datalink::Config {
+            promiscuous: false,
+            ..pnet_datalink::Config::default()
+        };
+        let Ok(pnet_datalink::Channel::Ethernet(_, frames)) =
+            pnet_datalink::channel(&bridge, config)
+        else {
             panic!("no capture")
         };
         frames
@@ -258,14 +333,20 @@ fn watch_senders(
     };
     let hosts: Vec<_> = hardware
         .into_iter()
-        .map(|(host, mac)| (host, mac.parse::<pnet_datalink::MacAddr>().unwrap().octets()))
+        .map(|(host, mac)| {
+            (
+                host,
+                mac.parse::<pnet_datalink::MacAddr>().unwrap().octets(),
+            )
+        })
         .collect();
     let senders = Arc::new(Mutex::new(Vec::new()));
     let wanted = Arc::downgrade(&senders);
     std::thread::spawn(move || {
         while let (Ok(frame), Some(senders)) = (frames.next(), wanted.upgrade()) {
-            let host =
-                hosts.iter().find(|(_, mac)| frame[6..12] == *mac && frame[offset..].starts_with(&source));
+            let host = hosts
+                .iter()
+                .find(|(_, mac)| frame[6..12] == *mac && frame[offset..].starts_with(&source));
             let mut senders = senders.lock();
             if let Some((host, _)) = host.filter(|(host, _)| senders.last() != Some(host)) {
                 senders.push(*host);

@@ -59,19 +59,33 @@ impl Records {
     }
 
     pub(super) fn forget_pauses(&self) {
-        self.0.lock().iter_mut().for_each(|(_, record)| record.longest_pause = Duration::ZERO);
+        self.0
+            .lock()
+            .iter_mut()
+            .for_each(|(_, record)| record.longest_pause = Duration::ZERO);
     }
 
     fn heard(&self, client: usize, last_pause: Duration) {
         let record = &mut self.0.lock()[client].1;
         let longest_pause = record.longest_pause.max(last_pause);
-        *record = Record { heard_at: Some(Instant::now()), longest_pause, last_pause, ..*record };
+        *record = Record {
+            heard_at: Some(Instant::now()),
+            longest_pause,
+            last_pause,
+            ..*record
+        };
     }
 }
 
 /// Returns a runtime whose sockets are in this namespace.
 pub(super) fn runtime(namespace: &str) -> Runtime {
-    in_namespace(namespace, || Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap())
+    in_namespace(namespace, || {
+        Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap()
+    })
 }
 
 /// Serves until the result is dropped.
@@ -91,17 +105,24 @@ async fn serve(mut stream: BufReader<TcpStream>, records: Records) -> io::Result
     loop {
         let head = read_head(&mut stream).await?;
         let mut path = head.split([' ', '/', '?']).skip(2);
-        let (kind, client) = (path.next().unwrap_or_default(), path.next().and_then(|it| it.parse().ok()));
+        let (kind, client) = (
+            path.next().unwrap_or_default(),
+            path.next().and_then(|it| it.parse().ok()),
+        );
         let response = match kind {
             "Talking" | "Listening" => UPGRADED,
             "Events" => &format!("200 OK\r\nContent-Type: text/event-stream\r\n{ENDLESS}"),
             "Download" => &format!("200 OK\r\n{ENDLESS}"),
-            "Upload" => return receive_frames(&mut stream, BULK_FRAMES, client.unwrap(), &records).await,
+            "Upload" => {
+                return receive_frames(&mut stream, BULK_FRAMES, client.unwrap(), &records).await;
+            }
             "page" => &format!("200 OK\r\nContent-Length: {PAGE_BYTES}\r\n"),
             "health" => "200 OK\r\nContent-Length: 0\r\n",
             _ => "404 Not Found\r\nContent-Length: 0\r\n",
         };
-        stream.write_all(format!("HTTP/1.1 {response}\r\n").as_bytes()).await?;
+        stream
+            .write_all(format!("HTTP/1.1 {response}\r\n").as_bytes())
+            .await?;
         match kind {
             "Talking" => loop {
                 let mut frame = [0; 10];
@@ -125,12 +146,23 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn new(namespace: &str, server: SocketAddr, authority: &Path, records: Records) -> Self {
+    pub(super) fn new(
+        namespace: &str,
+        server: SocketAddr,
+        authority: &Path,
+        records: Records,
+    ) -> Self {
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(authority).unwrap()).unwrap();
-        let config =
-            rustls::ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
-        let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+        roots
+            .add(CertificateDer::from_pem_file(authority).unwrap())
+            .unwrap();
+        let config = rustls::ClientConfig::builder_with_provider(Arc::new(
+            twinsite_connector::crypto_provider(),
+        ));
+        let config = config
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
         Self {
             runtime: runtime(namespace),
             server,
@@ -148,11 +180,20 @@ impl Clients {
             self.runtime.spawn(async move {
                 sleep(spread.mul_f64(fastrand::f64())).await;
                 loop {
-                    if let Ok(Ok(mut stream)) =
-                        timeout(Duration::from_secs(2), open(server, &tls, kind, client, &records)).await
+                    if let Ok(Ok(mut stream)) = timeout(
+                        Duration::from_secs(2),
+                        open(server, &tls, kind, client, &records),
+                    )
+                    .await
                     {
-                        let ended = exchange(&mut stream, kind, client, &records).await.unwrap_err();
-                        assert_ne!(ended.kind(), io::ErrorKind::InvalidData, "{kind:?}: {ended}");
+                        let ended = exchange(&mut stream, kind, client, &records)
+                            .await
+                            .unwrap_err();
+                        assert_ne!(
+                            ended.kind(),
+                            io::ErrorKind::InvalidData,
+                            "{kind:?}: {ended}"
+                        );
                         let record = &mut records.0.lock()[client].1;
                         record.closes += 1;
                         record.last_close = Some((ended.kind(), SystemTime::now()));
@@ -174,7 +215,10 @@ async fn open(
 ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
     let stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
-    let mut stream = BufReader::new(tls.connect(ServerName::try_from("localhost").unwrap(), stream).await?);
+    let mut stream = BufReader::new(
+        tls.connect(ServerName::try_from("localhost").unwrap(), stream)
+            .await?,
+    );
     let (method, headers) = match kind {
         Kind::Talking | Kind::Listening => ("GET", UPGRADE),
         Kind::Events | Kind::Download => ("GET", ""),
@@ -239,7 +283,11 @@ fn frames(block: u64, count: u64) -> Vec<u8> {
     bytes
 }
 
-async fn send_frames(stream: &mut (impl AsyncWrite + Unpin), first_block: u64, count: u64) -> io::Result<()> {
+async fn send_frames(
+    stream: &mut (impl AsyncWrite + Unpin),
+    first_block: u64,
+    count: u64,
+) -> io::Result<()> {
     for block in first_block.. {
         stream.write_all(&frames(block, count)).await?;
         stream.flush().await?;
@@ -263,14 +311,21 @@ async fn receive_frames(
 }
 
 /// A close frame is shorter than a numbered one, so it ends in another error than wrong data does.
-async fn expect_frames(stream: &mut (impl AsyncRead + Unpin), block: u64, count: u64) -> io::Result<()> {
+async fn expect_frames(
+    stream: &mut (impl AsyncRead + Unpin),
+    block: u64,
+    count: u64,
+) -> io::Result<()> {
     let expected = frames(block, count);
     let mut received = vec![0; expected.len()];
     stream.read_exact(&mut received).await?;
     if received == expected {
         Ok(())
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("block {block} differs")))
+        Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("block {block} differs"),
+        ))
     }
 }
 

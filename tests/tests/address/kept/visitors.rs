@@ -41,14 +41,22 @@ pub(super) fn visit_during(
     drop(stop);
     let mut counts = BTreeMap::new();
     for outcome in runtime.block_on(visits).unwrap() {
-        *counts.entry(outcome.map_err(|error| error.kind())).or_default() += 1;
+        *counts
+            .entry(outcome.map_err(|error| error.kind()))
+            .or_default() += 1;
     }
     counts
 }
 
 async fn visit(server: SocketAddr, delay: Delay) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
-    let pause = |step| sleep(if delay == step { ROUND_TRIP } else { Duration::ZERO });
+    let pause = |step| {
+        sleep(if delay == step {
+            ROUND_TRIP
+        } else {
+            Duration::ZERO
+        })
+    };
     match delay {
         // The kernel then sends the handshake's last ACK together with the request.
         Delay::Handshake => rustix::net::sockopt::set_tcp_quickack(&socket, false)?,
@@ -56,9 +64,15 @@ async fn visit(server: SocketAddr, delay: Delay) -> io::Result<()> {
     }
     let mut stream = socket.connect(server).await?;
     pause(Delay::Handshake).await;
-    stream.write_all(b"GET /page HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
+    stream
+        .write_all(b"GET /page HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .await?;
     pause(Delay::Response).await;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await?;
-    if response.ends_with(&[b'.'; PAGE_BYTES]) { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    if response.ends_with(&[b'.'; PAGE_BYTES]) {
+        Ok(())
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
 }

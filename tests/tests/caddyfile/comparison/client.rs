@@ -14,7 +14,9 @@ pub(super) struct Case<'a>(pub(super) &'a str);
 impl<'a> Case<'a> {
     /// Returns the requests in the comments of a file.
     pub(super) fn all_in(text: &'a str) -> impl Iterator<Item = Self> {
-        text.lines().filter_map(|line| line.strip_prefix("#> ")).map(Self)
+        text.lines()
+            .filter_map(|line| line.strip_prefix("#> "))
+            .map(Self)
     }
 
     /// Returns the status, headers and body of the response.
@@ -23,20 +25,31 @@ impl<'a> Case<'a> {
         let (method, target) = parts.next().unwrap().split_once(' ').unwrap();
         let (port, target) = target.split_at(target.find('/').unwrap());
         let mut headers: Vec<_> = parts.map(str::to_owned).collect();
-        let defaults =
-            [format!("Host: example.org{port}"), "Connection: close".to_owned(), format!("{MARK}: 1")];
+        let defaults = [
+            format!("Host: example.org{port}"),
+            "Connection: close".to_owned(),
+            format!("{MARK}: 1"),
+        ];
         for default in defaults {
-            if !headers.iter().any(|header| header.split(':').next() == default.split(':').next()) {
+            if !headers
+                .iter()
+                .any(|header| header.split(':').next() == default.split(':').next())
+            {
                 headers.push(default);
             }
         }
-        let length = headers.iter().find_map(|header| header.strip_prefix("Content-Length: ")?.parse().ok());
+        let length = headers
+            .iter()
+            .find_map(|header| header.strip_prefix("Content-Length: ")?.parse().ok());
         let request = format!(
             "{method} {target} HTTP/1.1\r\n{}\r\n\r\n{}",
             headers.join("\r\n"),
             "x".repeat(length.unwrap_or(0))
         );
-        let mut stream = TcpStream::connect((to, port.trim_start_matches(':').parse().unwrap_or(HTTP_PORT)))?;
+        let mut stream = TcpStream::connect((
+            to,
+            port.trim_start_matches(':').parse().unwrap_or(HTTP_PORT),
+        ))?;
         stream.set_read_timeout(Some(Duration::from_secs(20)))?;
         stream.write_all(request.as_bytes())?;
         read_response(BufReader::new(stream))
@@ -61,6 +74,9 @@ fn read_response(mut reader: BufReader<TcpStream>) -> io::Result<Fields> {
     }
     fields.remove("date");
     fields.insert("status".to_owned(), status.to_owned());
-    fields.insert("body".to_owned(), String::from_utf8_lossy(&body).into_owned());
+    fields.insert(
+        "body".to_owned(),
+        String::from_utf8_lossy(&body).into_owned(),
+    );
     Ok(fields)
 }

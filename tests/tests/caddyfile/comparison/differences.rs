@@ -21,7 +21,10 @@ pub(super) struct Difference {
 impl Mismatch<'_> {
     /// Returns Caddy's value of a field, and that of twinsite.
     fn values_of(&self, field: &str) -> (Option<&str>, Option<&str>) {
-        (self.caddy.get(field).map(String::as_str), self.twinsite.get(field).map(String::as_str))
+        (
+            self.caddy.get(field).map(String::as_str),
+            self.twinsite.get(field).map(String::as_str),
+        )
     }
 
     /// Whether the differing field has this name and these values.
@@ -51,13 +54,19 @@ impl Mismatch<'_> {
 
 pub(super) const DIFFERENCES: &[Difference] = &[
     // twinsite does not advertise itself.
-    Difference { name: "`Server`", covers: |it| it.is("server", Some("Caddy"), None) },
+    Difference {
+        name: "`Server`",
+        covers: |it| it.is("server", Some("Caddy"), None),
+    },
     // RFC 9110 section 7.6.3 requires `Via`, and applications that know nginx expect the other two.
     Difference {
         name: "headers for upstreams",
         covers: |it| {
             it.is_added()
-                && matches!(it.field, "upstream via" | "upstream x-real-ip" | "upstream x-forwarded-port")
+                && matches!(
+                    it.field,
+                    "upstream via" | "upstream x-real-ip" | "upstream x-forwarded-port"
+                )
         },
     },
     // twinsite does not decompress, so it forwards only the client's own preferences.
@@ -75,7 +84,10 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         },
     },
     // A cache must not give the uncompressed form to all clients (RFC 9110 section 12.5.5).
-    Difference { name: "`Vary`", covers: |it| it.is("vary", None, Some("accept-encoding")) },
+    Difference {
+        name: "`Vary`",
+        covers: |it| it.is("vary", None, Some("accept-encoding")),
+    },
     // `HEAD` should give the headers of `GET` (RFC 9110 section 9.3.2).
     Difference {
         name: "`HEAD` for a precompressed file",
@@ -110,7 +122,9 @@ pub(super) const DIFFERENCES: &[Difference] = &[
                     | "last-modified"
             );
             is_of_body
-                && ["308", "412", "416"].iter().any(|status| it.has_statuses(status, status))
+                && ["308", "412", "416"]
+                    .iter()
+                    .any(|status| it.has_statuses(status, status))
                 && it.twinsite["body"].is_empty()
         },
     },
@@ -133,7 +147,9 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     Difference {
         name: "a link that leads out of `root`",
         covers: |it| {
-            it.is_of_request("/out.txt") && it.caddy["body"] == "outside" && it.twinsite["body"] != "outside"
+            it.is_of_request("/out.txt")
+                && it.caddy["body"] == "outside"
+                && it.twinsite["body"] != "outside"
         },
     },
     // The client is at fault, and the upstream need not see the request.
@@ -191,7 +207,10 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         covers: |it| {
             it.field == "upstream x-request-path"
                 && it.is_of_request("%")
-                && it.twinsite.get(it.field).is_some_and(|path| it.is_of_request(path))
+                && it
+                    .twinsite
+                    .get(it.field)
+                    .is_some_and(|path| it.is_of_request(path))
         },
     },
     // An empty value removes the header, so that the sender's own value does not pass.
@@ -208,7 +227,9 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     Difference {
         name: "a `.` or `..` segment in a path",
         covers: |it| {
-            ["/./", "/../", "/%2e%2e/"].iter().any(|segment| it.is_of_request(segment))
+            ["/./", "/../", "/%2e%2e/"]
+                .iter()
+                .any(|segment| it.is_of_request(segment))
                 && it.twinsite["status"] == "400"
                 && !it.twinsite.contains_key("upstream request")
         },
@@ -217,8 +238,14 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     Difference {
         name: "a closed path with or without its final slash",
         covers: |it| {
-            let closed = [("GET /metrics/", "404"), ("GET /private", "401"), ("GET /admin", "403")];
-            closed.iter().any(|(request, status)| it.case.0 == *request && it.has_statuses("200", status))
+            let closed = [
+                ("GET /metrics/", "404"),
+                ("GET /private", "401"),
+                ("GET /admin", "403"),
+            ];
+            closed
+                .iter()
+                .any(|(request, status)| it.case.0 == *request && it.has_statuses("200", status))
         },
     },
     // Each step gives a valid target.

@@ -45,7 +45,8 @@ pub(super) fn write_site(folder: &Path) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let mut file = fs::File::create(path).unwrap();
         file.write_all(text.as_bytes()).unwrap();
-        file.set_modified(UNIX_EPOCH + Duration::from_secs(1_000_000_000)).unwrap();
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(1_000_000_000))
+            .unwrap();
     }
     std::os::unix::fs::symlink("../outside.txt", folder.join("site/out.txt")).unwrap();
 }
@@ -59,7 +60,8 @@ impl Upstreams {
     pub(super) fn start(&self, name: &'static str) -> SocketAddr {
         let first = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = first.local_addr().unwrap();
-        for listener in std::iter::once(first).chain(TcpListener::bind((Ipv6Addr::LOCALHOST, address.port())))
+        for listener in
+            std::iter::once(first).chain(TcpListener::bind((Ipv6Addr::LOCALHOST, address.port())))
         {
             let this = self.clone();
             std::thread::spawn(move || {
@@ -80,13 +82,25 @@ impl Upstreams {
     fn serve(&self, name: &str, mut stream: &TcpStream) -> io::Result<()> {
         let mut reader = BufReader::new(stream);
         let (line, headers) = read_head(&mut reader)?;
-        let mut body = vec![0; headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
+        let mut body = vec![
+            0;
+            headers
+                .get("content-length")
+                .map_or(0, |length| length.parse().unwrap())
+        ];
         reader.read_exact(&mut body)?;
         if headers.contains_key(MARK) {
             let mut seen = self.0.lock();
-            seen.extend(headers.iter().map(|(name, value)| (format!("upstream {name}"), value.clone())));
+            seen.extend(
+                headers
+                    .iter()
+                    .map(|(name, value)| (format!("upstream {name}"), value.clone())),
+            );
             seen.insert("upstream request".to_owned(), line.clone());
-            seen.insert("upstream body".to_owned(), String::from_utf8_lossy(&body).into_owned());
+            seen.insert(
+                "upstream body".to_owned(),
+                String::from_utf8_lossy(&body).into_owned(),
+            );
         }
         if headers.contains_key("upgrade") {
             return stream.write_all(
@@ -100,10 +114,14 @@ impl Upstreams {
             _ => "200 OK",
         };
         let text = format!("{name}\n").repeat(if line.contains("long") { 500 } else { 1 });
-        let (length, text) = (text.len(), if line.starts_with("HEAD") { "" } else { &text });
+        let (length, text) = (
+            text.len(),
+            if line.starts_with("HEAD") { "" } else { &text },
+        );
         let headers = "Connection: close\r\nContent-Type: text/plain\r\nX-Powered-By: test";
         stream.write_all(
-            format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{text}").as_bytes(),
+            format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{text}")
+                .as_bytes(),
         )
     }
 }
@@ -111,7 +129,11 @@ impl Upstreams {
 /// Reads the first line, and the headers by their names in lower case. Repeated headers are joined.
 pub(super) fn read_head(reader: &mut impl BufRead) -> io::Result<(String, Fields)> {
     let mut lines = reader.lines();
-    let mut next = || lines.next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()));
+    let mut next = || {
+        lines
+            .next()
+            .unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+    };
     let (first, mut headers) = (next()?, Fields::new());
     while let Some((name, value)) = next()?.split_once(':') {
         let name = name.to_ascii_lowercase();
@@ -121,7 +143,10 @@ pub(super) fn read_head(reader: &mut impl BufRead) -> io::Result<(String, Fields
         } else {
             value.trim().to_owned()
         };
-        headers.entry(name).and_modify(|all| *all += &format!(", {value}")).or_insert(value);
+        headers
+            .entry(name)
+            .and_modify(|all| *all += &format!(", {value}"))
+            .or_insert(value);
     }
     Ok((first, headers))
 }

@@ -5,7 +5,9 @@ use super::super::hosts::{DESK, Hosts};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned};
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
+};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -18,8 +20,10 @@ use twinsite_tests::{in_namespace, retry, wait_until};
 pub(super) const PRIMARY: &str = "acme-v02.api.letsencrypt.org";
 pub(super) const FALLBACK: &str = "fallback.example.org";
 /// The external account that Pebble knows: key identifier and HMAC key.
-pub(super) const EXTERNAL_ACCOUNT: (&str, &str) =
-    ("kid-1", "dHdpbnNpdGUtdGVzdC1obWFjLWtleS0wMTIzNDU2Nzg5YWJjZGVm");
+pub(super) const EXTERNAL_ACCOUNT: (&str, &str) = (
+    "kid-1",
+    "dHdpbnNpdGUtdGVzdC1obWFjLWtleS0wMTIzNDU2Nzg5YWJjZGVm",
+);
 const PEBBLE_PORT: u16 = 14_000;
 const MANAGEMENT_PORT: u16 = 15_000;
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -108,14 +112,21 @@ impl Message {
         }
         let mut body = Vec::new();
         stream
-            .take(length.unwrap_or(if head.starts_with("HTTP/") { u64::MAX } else { 0 }))
+            .take(length.unwrap_or(if head.starts_with("HTTP/") {
+                u64::MAX
+            } else {
+                0
+            }))
             .read_to_end(&mut body)
             .ok();
         Ok(Self { head, body })
     }
 
     fn json(status: &str, headers: &str, body: &Value) -> Self {
-        Self { head: format!("HTTP/1.0 {status}\r\n{headers}"), body: body.to_string().into_bytes() }
+        Self {
+            head: format!("HTTP/1.0 {status}\r\n{headers}"),
+            body: body.to_string().into_bytes(),
+        }
     }
 
     fn write(&self, mut stream: impl Write) -> io::Result<()> {
@@ -131,12 +142,18 @@ impl Message {
     /// Decodes the payload of a signed request.
     fn payload(&self) -> Value {
         let alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let text = self.value()["payload"].as_str().unwrap_or_default().to_owned();
-        let digits: Vec<_> =
-            text.chars().map(|digit| format!("{:06b}", alphabet.find(digit).unwrap())).collect();
+        let text = self.value()["payload"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        let digits: Vec<_> = text
+            .chars()
+            .map(|digit| format!("{:06b}", alphabet.find(digit).unwrap()))
+            .collect();
         let bits = digits.concat();
-        let bytes: Vec<_> =
-            (0..bits.len() / 8).map(|at| u8::from_str_radix(&bits[8 * at..8 * at + 8], 2).unwrap()).collect();
+        let bytes: Vec<_> = (0..bits.len() / 8)
+            .map(|at| u8::from_str_radix(&bits[8 * at..8 * at + 8], 2).unwrap())
+            .collect();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 }
@@ -145,22 +162,32 @@ impl Message {
 pub(super) fn trusting(pem: &str) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-    let builder = ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
-    builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth()
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
+    builder
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth()
 }
 
 impl Authority {
     /// Starts the authority and its DNS server on the operator's machine. Every name resolves to `address`.
     pub(super) fn start(hosts: &Hosts, address: &str, lifetime: Duration) -> Self {
         let folder = hosts.folder.path();
-        let own = rcgen::generate_simple_self_signed([PRIMARY, FALLBACK].map(str::to_owned)).unwrap();
+        let own =
+            rcgen::generate_simple_self_signed([PRIMARY, FALLBACK].map(str::to_owned)).unwrap();
         let config = json!({ "pebble": {
             "listenAddress": format!("127.0.0.1:{PEBBLE_PORT}"), "managementListenAddress": format!("127.0.0.1:{MANAGEMENT_PORT}"),
             "certificate": "authority.pem", "privateKey": "authority.key", "httpPort": 80, "tlsPort": 443,
             "certificateValidityPeriod": lifetime.as_secs(), "externalAccountMACKeys": { EXTERNAL_ACCOUNT.0: EXTERNAL_ACCOUNT.1 },
         }});
         fs::write(folder.join("authority.pem"), own.cert.pem()).unwrap();
-        fs::write(folder.join("authority.key"), own.signing_key.serialize_pem()).unwrap();
+        fs::write(
+            folder.join("authority.key"),
+            own.signing_key.serialize_pem(),
+        )
+        .unwrap();
         fs::write(folder.join("pebble.json"), config.to_string()).unwrap();
         hosts.run(
             DESK,
@@ -171,9 +198,17 @@ impl Authority {
             ),
         );
         let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
-        let server = ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
-        let server = server.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-        let server = Arc::new(server.with_single_cert(vec![own.cert.der().clone()], key).unwrap());
+        let server =
+            ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
+        let server = server
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
+        let server = Arc::new(
+            server
+                .with_single_cert(vec![own.cert.der().clone()], key)
+                .unwrap(),
+        );
         let mut this = Self {
             front: Arc::default(),
             server,
@@ -182,8 +217,13 @@ impl Authority {
         };
         let front = this.clone();
         this.root = in_namespace(&hosts.namespace(DESK), move || {
-            let request = Message { head: "GET /roots/0 HTTP/1.0\r\n".to_owned(), body: Vec::new() };
-            let root = retry("Pebble's root", TIMEOUT, || front.forward(&request, MANAGEMENT_PORT));
+            let request = Message {
+                head: "GET /roots/0 HTTP/1.0\r\n".to_owned(),
+                body: Vec::new(),
+            };
+            let root = retry("Pebble's root", TIMEOUT, || {
+                front.forward(&request, MANAGEMENT_PORT)
+            });
             let listener = TcpListener::bind((DESK, 443)).unwrap();
             std::thread::spawn(move || {
                 for stream in listener.incoming().flatten() {
@@ -204,7 +244,9 @@ impl Authority {
     pub(super) fn stop_at(&self, step: Step, begin: impl FnOnce()) {
         self.front().breakpoint = Some(step);
         begin();
-        wait_until(&format!("an order at {step:?}"), TIMEOUT, || self.front().is_stopped);
+        wait_until(&format!("an order at {step:?}"), TIMEOUT, || {
+            self.front().is_stopped
+        });
     }
 
     /// Lets the stopped request continue, or closes its connection.
@@ -214,32 +256,54 @@ impl Authority {
     }
 
     fn pass(&self, step: Step) -> io::Result<()> {
-        if self.front().breakpoint.take_if(|wanted| *wanted == step).is_none() {
+        if self
+            .front()
+            .breakpoint
+            .take_if(|wanted| *wanted == step)
+            .is_none()
+        {
             return Ok(());
         }
         self.front().is_stopped = true;
-        let continues = retry("a verdict", TIMEOUT, || self.front().verdict.take().ok_or("none"));
+        let continues = retry("a verdict", TIMEOUT, || {
+            self.front().verdict.take().ok_or("none")
+        });
         self.front().is_stopped = false;
-        if continues { Ok(()) } else { Err(io::ErrorKind::ConnectionAborted.into()) }
+        if continues {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::ConnectionAborted.into())
+        }
     }
 
     fn forward(&self, request: &Message, port: u16) -> io::Result<Message> {
-        let connection =
-            ClientConnection::new(Arc::clone(&self.client), ServerName::try_from(PRIMARY).unwrap()).unwrap();
+        let connection = ClientConnection::new(
+            Arc::clone(&self.client),
+            ServerName::try_from(PRIMARY).unwrap(),
+        )
+        .unwrap();
         let mut stream = StreamOwned::new(connection, TcpStream::connect(("127.0.0.1", port))?);
         request.write(&mut stream)?;
         Message::read(stream)
     }
 
     fn serve(&self, stream: TcpStream) -> io::Result<()> {
-        let mut stream = StreamOwned::new(ServerConnection::new(Arc::clone(&self.server)).unwrap(), stream);
+        let mut stream = StreamOwned::new(
+            ServerConnection::new(Arc::clone(&self.server)).unwrap(),
+            stream,
+        );
         let request = Message::read(&mut stream)?;
         let host = stream.conn.server_name().unwrap_or_default().to_owned();
         self.respond(&host, request)?.write(&mut stream)
     }
 
     fn respond(&self, host: &str, mut request: Message) -> io::Result<Message> {
-        let path = request.head.split(' ').nth(1).unwrap_or_default().to_owned();
+        let path = request
+            .head
+            .split(' ')
+            .nth(1)
+            .unwrap_or_default()
+            .to_owned();
         if let Some(response) = self.own_response(host, &path)? {
             return Ok(response);
         }
@@ -251,7 +315,11 @@ impl Authority {
             _ => {}
         }
         // HTTP/1.0 keeps Pebble from sending chunks.
-        request.head = request.head.replacen(" HTTP/1.1", " HTTP/1.0", 1).replacen("/directory ", "/dir ", 1);
+        request.head =
+            request
+                .head
+                .replacen(" HTTP/1.1", " HTTP/1.0", 1)
+                .replacen("/directory ", "/dir ", 1);
         let mut response = self.forward(&request, PEBBLE_PORT)?;
         let (mut value, is_created) = (response.value(), response.head.contains(" 201 "));
         if path == "/directory" && host == PRIMARY {
@@ -262,11 +330,23 @@ impl Authority {
         } else if path == "/order-plz" && value["status"] == "ready" {
             // Pebble reuses one authorization in a hundred, whatever its settings, and such an order skips the
             // breakpoints of the validation. This error makes the client send its request again.
-            let location = response.head.lines().find_map(|line| line.strip_prefix("Location: ")).unwrap();
+            let location = response
+                .head
+                .lines()
+                .find_map(|line| line.strip_prefix("Location: "))
+                .unwrap();
             self.front().hidden.push(location.to_owned());
-            let nonce = response.head.lines().find(|line| line.starts_with("Replay-Nonce:")).unwrap();
+            let nonce = response
+                .head
+                .lines()
+                .find(|line| line.starts_with("Replay-Nonce:"))
+                .unwrap();
             let problem = json!({ "type": "urn:ietf:params:acme:error:badNonce", "status": 400 });
-            return Ok(Message::json("400 Bad Request", &format!("{nonce}\r\n"), &problem));
+            return Ok(Message::json(
+                "400 Bad Request",
+                &format!("{nonce}\r\n"),
+                &problem,
+            ));
         } else if path == "/order-plz" && is_created {
             self.front().orders.push(request.payload());
             value["replaces"] = request.payload()["replaces"].clone();
@@ -291,21 +371,36 @@ impl Authority {
             front.refused.push(now);
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        if let Some(until) = front.limited_until.filter(|until| now < *until && path == "/order-plz") {
+        if let Some(until) = front
+            .limited_until
+            .filter(|until| now < *until && path == "/order-plz")
+        {
             front.refused.push(now);
-            let problem =
-                json!({ "type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many new orders" });
+            let problem = json!({ "type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many new orders" });
             let headers = format!("Retry-After: {}\r\n", (until - now).as_secs() + 1);
-            return Ok(Some(Message::json("429 Too Many Requests", &headers, &problem)));
+            return Ok(Some(Message::json(
+                "429 Too Many Requests",
+                &headers,
+                &problem,
+            )));
         }
-        let Some(id) = path.strip_prefix("/renewal/") else { return Ok(None) };
+        let Some(id) = path.strip_prefix("/renewal/") else {
+            return Ok(None);
+        };
         if std::mem::take(&mut front.urges_renewal) {
             front.urged = Some(id.to_owned());
         }
         // A window after the expiry leaves the default schedule in force.
-        let year = if front.urged.as_deref() == Some(id) { 2020 } else { 2999 };
-        let window =
-            json!({ "start": format!("{year}-01-01T00:00:00Z"), "end": format!("{year}-01-02T00:00:00Z") });
-        Ok(Some(Message::json("200 OK", "Retry-After: 2\r\n", &json!({ "suggestedWindow": window }))))
+        let year = if front.urged.as_deref() == Some(id) {
+            2020
+        } else {
+            2999
+        };
+        let window = json!({ "start": format!("{year}-01-01T00:00:00Z"), "end": format!("{year}-01-02T00:00:00Z") });
+        Ok(Some(Message::json(
+            "200 OK",
+            "Retry-After: 2\r\n",
+            &json!({ "suggestedWindow": window }),
+        )))
     }
 }

@@ -15,8 +15,11 @@ use twinsite_tests::{in_namespace, require, retry};
 
 pub(super) const NAME: &str = "meet.example.org";
 pub(super) const FLOATING: &str = "203.0.113.10";
-pub(super) const NODES: [(&str, &str); 3] =
-    [("gra-1", "10.1.0.1"), ("sbg-1", "10.2.0.1"), ("wit-1", "10.3.0.1")];
+pub(super) const NODES: [(&str, &str); 3] = [
+    ("gra-1", "10.1.0.1"),
+    ("sbg-1", "10.2.0.1"),
+    ("wit-1", "10.3.0.1"),
+];
 pub(super) const CLIENT: &str = "--client meet/people/admin/client.toml";
 
 pub(super) struct AcmeCluster {
@@ -30,12 +33,20 @@ pub(super) fn host_of(node: &str) -> &'static str {
 
 /// Requests a page from the floating IP, trusting these PEM roots. Returns the server's certificate in hexadecimal.
 pub(super) fn fetch(name: &str, root: &str) -> io::Result<String> {
-    let stream =
-        TcpStream::connect_timeout(&format!("{FLOATING}:443").parse().unwrap(), Duration::from_secs(1))?;
+    let stream = TcpStream::connect_timeout(
+        &format!("{FLOATING}:443").parse().unwrap(),
+        Duration::from_secs(1),
+    )?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let server = ServerName::try_from(name.to_owned()).unwrap();
-    let mut tls = StreamOwned::new(ClientConnection::new(Arc::new(trusting(root)), server).unwrap(), stream);
-    write!(tls, "GET /health HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n")?;
+    let mut tls = StreamOwned::new(
+        ClientConnection::new(Arc::new(trusting(root)), server).unwrap(),
+        stream,
+    );
+    write!(
+        tls,
+        "GET /health HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n"
+    )?;
     let mut status = [0; 12];
     tls.read_exact(&mut status)?;
     if &status != b"HTTP/1.1 200" {
@@ -83,7 +94,8 @@ impl AcmeCluster {
 
     /// Copies the files to the hosts, and starts them.
     pub(super) fn start(&self) {
-        self.hosts.run(DESK, "twinsite init --spec meet/cluster.toml");
+        self.hosts
+            .run(DESK, "twinsite init --spec meet/cluster.toml");
         self.start_nodes(&NODES);
     }
 
@@ -91,7 +103,9 @@ impl AcmeCluster {
         for &(name, host) in nodes {
             self.hosts.run(
                 host,
-                &format!("cp -r meet/hosts/{name}/. /etc/twinsite/ && mkdir /run/twinsite/announced"),
+                &format!(
+                    "cp -r meet/hosts/{name}/. /etc/twinsite/ && mkdir /run/twinsite/announced"
+                ),
             );
             if name != "wit-1" {
                 self.hosts.run(host, &format!("setsid twinsite meeting-instance --listen {host}:3443 --name {name} --announced-file /run/twinsite/announced/{name} >/dev/null 2>&1 &"));
@@ -114,7 +128,10 @@ impl AcmeCluster {
     /// Kills a node's process, and waits for its end.
     pub(super) fn kill(&self, node: &str) {
         let pid = "/run/twinsite/twinsite-node.pid";
-        self.hosts.run(host_of(node), &format!("kill -9 $(cat {pid}); flock {pid} true"));
+        self.hosts.run(
+            host_of(node),
+            &format!("kill -9 $(cat {pid}); flock {pid} true"),
+        );
     }
 
     /// Starts a killed node, and waits until a failover is possible again.
@@ -131,27 +148,47 @@ impl AcmeCluster {
     /// Runs a command as the operator.
     #[track_caller]
     pub(super) fn run(&self, command: &str) -> String {
-        self.hosts.run(DESK, &format!("twinsite {command} {CLIENT}"))
+        self.hosts
+            .run(DESK, &format!("twinsite {command} {CLIENT}"))
     }
 
     /// Waits until the JSON output of a command meets a condition.
     #[track_caller]
     pub(super) fn wait(&self, command: &str, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         retry(what, SOON, || {
-            let output = self.hosts.shell(DESK, &format!("twinsite {command} --json {CLIENT}"));
+            let output = self
+                .hosts
+                .shell(DESK, &format!("twinsite {command} --json {CLIENT}"));
             let json = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            if output.status.success() && holds(&json) { Ok(json) } else { Err(format!("{output:?}")) }
+            if output.status.success() && holds(&json) {
+                Ok(json)
+            } else {
+                Err(format!("{output:?}"))
+            }
         })
     }
 
     /// Waits until the entry of a certificate meets a condition.
     #[track_caller]
-    pub(super) fn wait_for_entry(&self, host: &str, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    pub(super) fn wait_for_entry(
+        &self,
+        host: &str,
+        what: &str,
+        holds: impl Fn(&Value) -> bool,
+    ) -> Value {
         let entry = |list: &Value| {
-            let is_managed = |entry: &&Value| entry["hosts"][0] == host && entry["status"] != "from files";
-            list["certificates"].as_array()?.iter().find(is_managed).cloned()
+            let is_managed =
+                |entry: &&Value| entry["hosts"][0] == host && entry["status"] != "from files";
+            list["certificates"]
+                .as_array()?
+                .iter()
+                .find(is_managed)
+                .cloned()
         };
-        entry(&self.wait("certificate list", what, |list| entry(list).as_ref().is_some_and(&holds))).unwrap()
+        entry(&self.wait("certificate list", what, |list| {
+            entry(list).as_ref().is_some_and(&holds)
+        }))
+        .unwrap()
     }
 
     /// Waits until clients get a certificate from the authority with another serial number, and returns that.
@@ -174,18 +211,20 @@ impl AcmeCluster {
     }
 
     pub(super) fn owner(&self) -> String {
-        twinsite_tests::owner(
-            &self.wait("status", "an owner", |status| twinsite_tests::owner(status).is_some()),
-        )
+        twinsite_tests::owner(&self.wait("status", "an owner", |status| {
+            twinsite_tests::owner(status).is_some()
+        }))
         .unwrap()
     }
 
     /// Waits for a new owner. Its first response must already have a valid certificate, which is returned.
     #[track_caller]
     pub(super) fn wait_for_takeover(&self, former: &str) -> String {
-        let first = retry("a response of the next owner", SOON, || match self.fetch(NAME) {
-            Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
-            result => Ok(result),
+        let first = retry("a response of the next owner", SOON, || {
+            match self.fetch(NAME) {
+                Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
+                result => Ok(result),
+            }
         });
         assert_ne!(self.owner(), former);
         first.expect("the next owner has a valid certificate")
@@ -193,14 +232,22 @@ impl AcmeCluster {
 
     /// Returns the metrics of all running nodes.
     pub(super) fn metrics(&self) -> String {
-        let urls = NODES.map(|(_, host)| format!("http://{host}:7102/metrics")).join(" ");
-        String::from_utf8(self.hosts.shell(DESK, &format!("curl -sm 2 --noproxy '*' {urls}")).stdout).unwrap()
+        let urls = NODES
+            .map(|(_, host)| format!("http://{host}:7102/metrics"))
+            .join(" ");
+        String::from_utf8(
+            self.hosts
+                .shell(DESK, &format!("curl -sm 2 --noproxy '*' {urls}"))
+                .stdout,
+        )
+        .unwrap()
     }
 
     /// Whether a node raises the alarm about orders.
     pub(super) fn has_alarm(&self) -> bool {
-        let is_raised =
-            |line: &str| line.contains("alarm=\"certificate-not-renewed\"") && !line.ends_with(" 0");
+        let is_raised = |line: &str| {
+            line.contains("alarm=\"certificate-not-renewed\"") && !line.ends_with(" 0")
+        };
         self.metrics().lines().any(is_raised)
     }
 }
@@ -210,10 +257,16 @@ impl Drop for AcmeCluster {
     fn drop(&mut self) {
         for (name, host) in NODES.iter().filter(|_| std::thread::panicking()) {
             for (process, count) in [("node", 15), ("guardian", 3)] {
-                let path = self.hosts.of(host).join(format!("var/lib/twinsite/twinsite-{process}.log"));
+                let path = self
+                    .hosts
+                    .of(host)
+                    .join(format!("var/lib/twinsite/twinsite-{process}.log"));
                 let log = fs::read_to_string(path).unwrap_or_default();
                 let lines: Vec<_> = log.lines().collect();
-                eprintln!("--- {name}, {process}\n{}", lines[lines.len().saturating_sub(count)..].join("\n"));
+                eprintln!(
+                    "--- {name}, {process}\n{}",
+                    lines[lines.len().saturating_sub(count)..].join("\n")
+                );
             }
         }
     }

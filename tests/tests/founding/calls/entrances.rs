@@ -14,8 +14,15 @@ fn add_entrance(spec: &mut ClusterSpec) {
     // A browser would use an idle connection of its page. In a real meeting, the last one ends after 75 s.
     spec.proxy.keep_alive_timeout.0 = Duration::from_secs(1);
     spec.proxy.head_timeout.0 = Duration::from_secs(1);
-    let (chain, key) = ("/etc/twinsite/meet.pem".into(), "/etc/twinsite/meet.key".into());
-    spec.certificates.push(CertificateSpec { name: "meet".parse().unwrap(), chain, key });
+    let (chain, key) = (
+        "/etc/twinsite/meet.pem".into(),
+        "/etc/twinsite/meet.key".into(),
+    );
+    spec.certificates.push(CertificateSpec {
+        name: "meet".parse().unwrap(),
+        chain,
+        key,
+    });
     (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) = (vec![80, 443], vec![443]);
     let first = spec.floating_ips[0].clone();
     spec.floating_ips.push(FloatingIpSpec {
@@ -45,17 +52,27 @@ fn lose(browser: &str, settings: &str, event: fn(&TwoSites), path: &str) -> Opti
     };
     let mut call = Call::start_with(browser, AnnounceMode::Site, false, add_entrance, prepare)?;
     call.hears("join", &[AT_GRA]);
-    retry("only the two WebSockets at the second entrance", SOON, || {
-        let connections = call.sites.sh(SBG, "ss -Htn6 state established sport = :443");
-        (connections.matches("2001:db8:2::9").count() == 2).then_some(()).ok_or(connections)
-    });
+    retry(
+        "only the two WebSockets at the second entrance",
+        SOON,
+        || {
+            let connections = call
+                .sites
+                .sh(SBG, "ss -Htn6 state established sport = :443");
+            (connections.matches("2001:db8:2::9").count() == 2)
+                .then_some(())
+                .ok_or(connections)
+        },
+    );
     let provider = call.sites.1.take().unwrap();
     let _slow = provider.hold();
     let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     event(&call.sites);
     let reports = call.reports("join", &[path]);
-    let [silence, away] =
-        [longest(&reports, "silences"), longest(&reports, "joinedAt").saturating_sub(began)];
+    let [silence, away] = [
+        longest(&reports, "silences"),
+        longest(&reports, "joinedAt").saturating_sub(began),
+    ];
     println!("{browser}, settings `{settings}`: silence {silence:.1?}, signalling {away:.1?}");
     is_strict().then_some([silence, away])
 }

@@ -27,7 +27,9 @@ fn start_databases(sites: &TwoSites, folder: &Path) {
             data.display()
         ),
     );
-    let versions = fs::read_dir("/usr/lib/postgresql").unwrap().map(|version| version.unwrap().path());
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .unwrap()
+        .map(|version| version.unwrap().path());
     let programs = versions.max().unwrap().join("bin");
     for (name, host) in [("gra", GRA), ("sbg", SBG)] {
         let (api, listen) = (format!("{host}:8008"), format!("{host}:5432"));
@@ -56,15 +58,21 @@ fn start_databases(sites: &TwoSites, folder: &Path) {
             ),
         );
         let page = if host == GRA { "primary" } else { "replica" };
-        let ask =
-            format!("curl -s -o /dev/null -w '%{{http_code}}' --noproxy '*' http://{api}/{page} || true");
-        wait_until(&format!("the {page}"), SOON, || sites.sh(host, &ask) == "200");
+        let ask = format!(
+            "curl -s -o /dev/null -w '%{{http_code}}' --noproxy '*' http://{api}/{page} || true"
+        );
+        wait_until(&format!("the {page}"), SOON, || {
+            sites.sh(host, &ask) == "200"
+        });
     }
 }
 
 fn psql() -> Command {
     let mut command = Command::new("psql");
-    command.arg(format!("host={} user=postgres connect_timeout=2 tcp_user_timeout=8000", FLOATING.ip()));
+    command.arg(format!(
+        "host={} user=postgres connect_timeout=2 tcp_user_timeout=8000",
+        FLOATING.ip()
+    ));
     command
         .args(["-XAtq", "-v", "ON_ERROR_STOP=1"])
         .stdin(Stdio::piped())
@@ -93,19 +101,28 @@ fn writer(sites: &TwoSites, servers: Arc<Mutex<Vec<String>>>) -> Client {
             let mut new = psql().spawn()?;
             let server = query(&mut new, "select inet_server_addr(), pg_is_in_recovery()")?;
             servers.lock().push(server);
-            query(&mut new, "create table if not exists numbers (number int); select 1")?;
+            query(
+                &mut new,
+                "create table if not exists numbers (number int); select 1",
+            )?;
             new
         };
         number += 1;
-        query(&mut open, &format!("insert into numbers values ({number}) returning number"))?;
+        query(
+            &mut open,
+            &format!("insert into numbers values ({number}) returning number"),
+        )?;
         session = Some(open);
         Ok(())
     })
 }
 
 fn is_primary(status: &Value, name: &str) -> bool {
-    let mut databases =
-        status["upstreams"].as_array().unwrap().iter().filter(|upstream| upstream["tcp"] == true);
+    let mut databases = status["upstreams"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|upstream| upstream["tcp"] == true);
     status["headline"]["severity"] == "good"
         && databases.all(|upstream| upstream["not_primary"] == (upstream["name"] != name))
 }
@@ -113,7 +130,9 @@ fn is_primary(status: &Value, name: &str) -> bool {
 #[test]
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
 fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
-    if ["patroni", "etcd", "psql", "curl"].into_iter().any(|program| require(program).is_none())
+    if ["patroni", "etcd", "psql", "curl"]
+        .into_iter()
+        .any(|program| require(program).is_none())
         || !are_possible()
     {
         return;
@@ -147,7 +166,10 @@ fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
     gap(&|| drop(sites.wait("the primary", |status| is_primary(status, "gra"))));
     let new_primary = gap(&|| {
         let order = r#"{"leader":"gra","candidate":"sbg"}"#;
-        sites.sh(GRA, &format!("curl -sf --noproxy '*' -d '{order}' http://{GRA}:8008/switchover"));
+        sites.sh(
+            GRA,
+            &format!("curl -sf --noproxy '*' -d '{order}' http://{GRA}:8008/switchover"),
+        );
         sites.wait("the new primary", |status| is_primary(status, "sbg"));
     });
     let before = servers.lock().len();
@@ -164,5 +186,10 @@ fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
     );
     // The former primary may restart as a replica before its probes have failed. It gets no connection after that verdict.
     let servers = servers.lock();
-    assert!(servers[before - 1..].iter().all(|server| *server == format!("{SBG}|f")), "{servers:?}");
+    assert!(
+        servers[before - 1..]
+            .iter()
+            .all(|server| *server == format!("{SBG}|f")),
+        "{servers:?}"
+    );
 }

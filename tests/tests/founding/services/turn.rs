@@ -46,25 +46,47 @@ impl Client {
 
     /// Returns whether the response is a success.
     fn call(&mut self, method: u8, attributes: &[u8]) -> io::Result<bool> {
-        let head = [0, method, 0, u8::try_from(attributes.len()).unwrap(), 0x21, 0x12, 0xa4, 0x42];
-        self.0.stdin.as_mut().unwrap().write_all(&[&head[..], &[method; 12], attributes].concat())?;
+        let head = [
+            0,
+            method,
+            0,
+            u8::try_from(attributes.len()).unwrap(),
+            0x21,
+            0x12,
+            0xa4,
+            0x42,
+        ];
+        self.0
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(&[&head[..], &[method; 12], attributes].concat())?;
         let (output, mut response) = (self.0.stdout.as_mut().unwrap(), [0; 20]);
         output.read_exact(&mut response)?;
-        output.read_exact(&mut vec![0; u16::from_be_bytes([response[2], response[3]]).into()])?;
+        output.read_exact(&mut vec![
+            0;
+            u16::from_be_bytes([response[2], response[3]])
+                .into()
+        ])?;
         Ok(response[..2] == [1, method])
     }
 }
 
 #[test]
 fn an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
-    if require("turnserver").and(require("openssl")).and(require("curl")).is_none() || !are_possible() {
+    if require("turnserver")
+        .and(require("openssl"))
+        .and(require("curl"))
+        .is_none()
+        || !are_possible()
+    {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
     let mut openssl = Command::new("openssl");
-    openssl
-        .current_dir(&folder)
-        .args("req -x509 -newkey rsa:2048 -nodes -subj /CN=meet.test -keyout key -out chain".split(' '));
+    openssl.current_dir(&folder).args(
+        "req -x509 -newkey rsa:2048 -nodes -subj /CN=meet.test -keyout key -out chain".split(' '),
+    );
     openssl.args([
         "-addext",
         "subjectAltName=DNS:meet.test,DNS:turn.test",
@@ -90,7 +112,9 @@ fn an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
         sites.launch(
             host,
             "turn",
-            &format!("turnserver -n --no-auth --no-tls --no-dtls --no-cli -L {host} -E {host} {files}"),
+            &format!(
+                "turnserver -n --no-auth --no-tls --no-dtls --no-cli -L {host} -E {host} {files}"
+            ),
         );
     }
     let sites = sites.serving();
@@ -106,7 +130,9 @@ fn an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
     sites.sh(DESK, &curl);
 
     let mut client = Client::allocate(&sites);
-    sites.wait("the readiness", |status| status["headline"]["severity"] == "good");
+    sites.wait("the readiness", |status| {
+        status["headline"]["severity"] == "good"
+    });
     sites.kill_the_node(SBG);
     assert!(client.call(REFRESH, &[]).is_err());
     assert!(Client::allocate(&sites).call(REFRESH, &[]).unwrap());

@@ -23,18 +23,30 @@ fn start_servers_and_client(sites: &TwoSites) -> Heard {
     let heard = Heard::default();
     for (host, letter) in [(GRA, b'g'), (SBG, b's')] {
         sites.sh(host, "sysctl -qw net.ipv4.ip_nonlocal_bind=1");
-        let socket =
-            in_namespace(&sites.0.namespace(host), || UdpSocket::bind((FLOATING.ip(), PORT)).unwrap());
+        let socket = in_namespace(&sites.0.namespace(host), || {
+            UdpSocket::bind((FLOATING.ip(), PORT)).unwrap()
+        });
         socket.set_read_timeout(Some(PAUSE)).unwrap();
         let wanted = Arc::downgrade(&heard);
         spawn(move || {
             while wanted.strong_count() > 0 {
                 let is_asked = socket.recv(&mut [0]).is_ok();
-                socket.send_to(&[if is_asked { letter.to_ascii_uppercase() } else { letter }], CLIENT).ok();
+                socket
+                    .send_to(
+                        &[if is_asked {
+                            letter.to_ascii_uppercase()
+                        } else {
+                            letter
+                        }],
+                        CLIENT,
+                    )
+                    .ok();
             }
         });
     }
-    let socket = in_namespace(&sites.0.namespace(DESK), || UdpSocket::bind(CLIENT).unwrap());
+    let socket = in_namespace(&sites.0.namespace(DESK), || {
+        UdpSocket::bind(CLIENT).unwrap()
+    });
     socket.set_read_timeout(Some(PAUSE)).unwrap();
     let wanted = Arc::downgrade(&heard);
     spawn(move || {
@@ -89,8 +101,12 @@ fn one_host_serves_after_a_kill_a_freeze_a_cut_and_a_failing_check() {
         });
     };
     let repaired = |former: &str| {
-        sites.wait("the repair", |status| status["headline"]["severity"] == "good");
-        wait_until("the former owner's role", SOON, || has_learnt(former, "standby"));
+        sites.wait("the repair", |status| {
+            status["headline"]["severity"] == "good"
+        });
+        wait_until("the former owner's role", SOON, || {
+            has_learnt(former, "standby")
+        });
     };
     is_served_by(GRA);
     let plan = sites.ask(&["switchover", "--to", "sbg", "--plan"]).out;
@@ -105,19 +121,25 @@ fn one_host_serves_after_a_kill_a_freeze_a_cut_and_a_failing_check() {
     sites.0.run(SBG, &format!("kill -STOP {processes}"));
     is_served_by(GRA);
     sites.0.run(SBG, &format!("kill -KILL {processes}"));
-    sites.0.run(SBG, "sleep 0.5; systemctl enable --now twinsite-guardian twinsite-node");
+    sites.0.run(
+        SBG,
+        "sleep 0.5; systemctl enable --now twinsite-guardian twinsite-node",
+    );
     repaired(SBG);
 
     // Only the other nodes lose it. Its clients would still hear it.
     sites.sh(ROUTER, "ip link set port0 nomaster");
     is_served_by(SBG);
-    wait_until("the role of the host that is cut off", SOON, || has_learnt(GRA, "standby"));
+    wait_until("the role of the host that is cut off", SOON, || {
+        has_learnt(GRA, "standby")
+    });
     sites.sh(ROUTER, "ip link set port0 master br0");
     repaired(GRA);
 
     fs::write(file("broken", SBG), "").unwrap();
-    sites
-        .wait("the alarm", |status| has_alarm(status, "program-fails") || has_alarm(status, "node-degraded"));
+    sites.wait("the alarm", |status| {
+        has_alarm(status, "program-fails") || has_alarm(status, "node-degraded")
+    });
     is_served_by(GRA);
     assert_eq!(String::from_utf8_lossy(&heard.lock().0), "gsgsg");
 

@@ -43,13 +43,32 @@ pub(super) struct Field {
 impl Field {
     pub(super) fn new(root: PathBuf) -> Self {
         let (desk, shared) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        fs::rename(super::super::package::pack(shared.path()), shared.path().join("twinsite.deb")).unwrap();
+        fs::rename(
+            super::super::package::pack(shared.path()),
+            shared.path().join("twinsite.deb"),
+        )
+        .unwrap();
         fs::write(shared.path().join("scp"), SCP).unwrap();
         fs::set_permissions(shared.path().join("scp"), fs::Permissions::from_mode(0o755)).unwrap();
         let switch = format!("twlife{}", std::process::id());
-        assert!(Command::new("ip").args(["netns", "add", &switch]).status().unwrap().success());
+        assert!(
+            Command::new("ip")
+                .args(["netns", "add", &switch])
+                .status()
+                .unwrap()
+                .success()
+        );
         let (hosts, servers, messages) = Default::default();
-        let mut this = Self { hosts, servers, messages, root, switch, booted: 0, desk, shared };
+        let mut this = Self {
+            hosts,
+            servers,
+            messages,
+            root,
+            switch,
+            booted: 0,
+            desk,
+            shared,
+        };
         this.type_in(&format!(
             "ip link set lo up && ip link add switch address 02:00:00:00:00:09 type bridge && ip link set switch up && \
              ip address add {DESK}/8 dev switch && ip route add {FLOATING} dev switch"
@@ -66,10 +85,17 @@ impl Field {
             "certificate": "pebble.pem", "privateKey": "pebble.key", "httpPort": 80, "tlsPort": 443,
         }});
         fs::write(self.shared.path().join("pebble.pem"), own.cert.pem()).unwrap();
-        let files =
-            [("pem", own.cert.pem()), ("key", own.signing_key.serialize_pem()), ("json", config.to_string())];
+        let files = [
+            ("pem", own.cert.pem()),
+            ("key", own.signing_key.serialize_pem()),
+            ("json", config.to_string()),
+        ];
         for (extension, text) in files {
-            fs::write(self.desk.path().join("pebble").with_extension(extension), text).unwrap();
+            fs::write(
+                self.desk.path().join("pebble").with_extension(extension),
+                text,
+            )
+            .unwrap();
         }
         self.start("dns", &format!("pebble-challtestsrv -defaultIPv4 {FLOATING} -defaultIPv6 '' -http01 '' -https01 '' -tlsalpn01 ''"));
         self.start("pebble", "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config pebble.json -dnsserver 127.0.0.1:8053");
@@ -87,22 +113,33 @@ impl Field {
                     .map_while(Result::ok)
                     .take_while(|line| !line.is_empty())
                     .collect();
-                let length = head
-                    .iter()
-                    .find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
-                messages.lock().extend(serde_json::from_reader(stream.by_ref().take(length.unwrap_or(0))));
-                stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n").ok();
+                let length = head.iter().find_map(|line| {
+                    line.to_lowercase()
+                        .strip_prefix("content-length: ")?
+                        .parse()
+                        .ok()
+                });
+                messages.lock().extend(serde_json::from_reader(
+                    stream.by_ref().take(length.unwrap_or(0)),
+                ));
+                stream
+                    .get_mut()
+                    .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                    .ok();
             }
         });
     }
 
     fn shell(&self, line: &str) -> Command {
         let folders = [self.shared.path().to_owned(), program().with_file_name("")].into_iter();
-        let path =
-            std::env::join_paths(folders.chain(std::env::split_paths(&std::env::var_os("PATH").unwrap())));
+        let path = std::env::join_paths(
+            folders.chain(std::env::split_paths(&std::env::var_os("PATH").unwrap())),
+        );
         let line = format!("export TWINSITE_CLIENT=meet/people/admin/client.toml\n{line}");
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.switch, "sh", "-ec", &line]).current_dir(&self.desk);
+        command
+            .args(["netns", "exec", &self.switch, "sh", "-ec", &line])
+            .current_dir(&self.desk);
         command.env("PATH", path.unwrap());
         command
     }
@@ -122,8 +159,12 @@ impl Field {
 
     /// Starts a server on the operator's machine.
     pub(super) fn start(&mut self, name: &str, line: &str) {
-        let child =
-            self.shell(&format!("exec {line}")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let child = self
+            .shell(&format!("exec {line}"))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
         self.servers.insert(name.to_owned(), child);
     }
 
@@ -135,7 +176,10 @@ impl Field {
     /// Runs a command that invites a host, and types the command that it prints on that host.
     pub(super) fn invite(&self, line: &str, address: &str) {
         let mut child = self.shell(line).stdout(Stdio::piped()).spawn().unwrap();
-        for printed in BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok) {
+        for printed in BufReader::new(child.stdout.take().unwrap())
+            .lines()
+            .map_while(Result::ok)
+        {
             if printed.trim_start().starts_with("twinsite join ") {
                 self.host(address).must(&printed);
             }
@@ -154,7 +198,14 @@ impl Field {
              ip neighbour flush all"
         ));
         host.network(&["ip", "link", "set", "eth0", "up"]);
-        host.network(&["ip", "address", "add", &format!("{address}/8"), "dev", "eth0"]);
+        host.network(&[
+            "ip",
+            "address",
+            "add",
+            &format!("{address}/8"),
+            "dev",
+            "eth0",
+        ]);
         host.network(&["ip", "route", "add", FLOATING, "dev", "eth0"]);
         host.network(&["ip", "route", "add", "default", "via", DESK]);
         fs::write(self.shared.path().join(address), init.to_string()).unwrap();
@@ -183,6 +234,9 @@ impl Drop for Field {
             server.kill().and_then(|()| server.wait()).ok();
         }
         self.hosts.clear();
-        Command::new("ip").args(["netns", "delete", &self.switch]).status().ok();
+        Command::new("ip")
+            .args(["netns", "delete", &self.switch])
+            .status()
+            .ok();
     }
 }

@@ -20,7 +20,10 @@ impl AddressLock {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 Err(AddressProviderError::Held(address))
             }
-            Err(error) => Err(AddressProviderError::Refused { address, why: error.to_string() }),
+            Err(error) => Err(AddressProviderError::Refused {
+                address,
+                why: error.to_string(),
+            }),
         }
     }
 }

@@ -23,7 +23,11 @@ pub(super) fn any_listener(address: SocketAddr) -> io::Result<bool> {
 }
 
 fn bind(address: SocketAddr) -> io::Result<()> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())
 }
@@ -42,14 +46,19 @@ mod tests {
         }
         assert!(!any_listener("192.0.2.1:80".parse().unwrap()).unwrap());
         for host in ["127.44.3.1:0", "[::1]:0"] {
-            let Ok(listener) = TcpListener::bind(host) else { return skip("this machine has no IPv6") };
+            let Ok(listener) = TcpListener::bind(host) else {
+                return skip("this machine has no IPv6");
+            };
             let address = listener.local_addr().unwrap();
             assert!(any_listener(address).unwrap());
             let client = TcpStream::connect(address).unwrap();
             let (served, _) = listener.accept().unwrap();
             assert!(any_listener(address).unwrap());
             drop(listener);
-            assert!(!any_listener(address).unwrap(), "a connection is no listener");
+            assert!(
+                !any_listener(address).unwrap(),
+                "a connection is no listener"
+            );
             drop((client, served));
             assert!(!any_listener(address).unwrap());
         }

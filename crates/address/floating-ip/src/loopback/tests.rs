@@ -11,13 +11,17 @@ impl ConnectionAcceptor for EpochResponder {
     fn accept(&self, mut stream: TcpStream, _: SocketAddr, _: SocketAddr) {
         stream.set_nonblocking(false).unwrap();
         if self.0.holds() {
-            stream.write_all(&[u8::try_from(self.0.token().epoch.0).unwrap()]).unwrap();
+            stream
+                .write_all(&[u8::try_from(self.0.token().epoch.0).unwrap()])
+                .unwrap();
         }
     }
 }
 
 fn holder(address: SocketAddr) -> Loopback {
-    Loopback::new(address.ip(), &[address.port()], |lease| Arc::new(EpochResponder(lease)))
+    Loopback::new(address.ip(), &[address.port()], |lease| {
+        Arc::new(EpochResponder(lease))
+    })
 }
 
 async fn answer(address: SocketAddr) -> Option<u8> {
@@ -49,7 +53,9 @@ fn run_client(address: SocketAddr, stop: &std::sync::atomic::AtomicBool) -> Clie
             seen.refused += 1;
             continue;
         };
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
         match stream.read_exact(&mut [0]) {
             Ok(()) => seen.answered += 1,
             Err(_) => seen.broken += 1,
@@ -80,9 +86,15 @@ async fn a_client_during_close_is_served_or_refused() {
         holder.release().await.unwrap();
     }
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
-    let seen: Vec<_> = crowds.into_iter().map(|crowd| crowd.join().unwrap()).collect();
+    let seen: Vec<_> = crowds
+        .into_iter()
+        .map(|crowd| crowd.join().unwrap())
+        .collect();
     assert!(seen.iter().all(|one| one.broken == 0), "{seen:?}");
-    assert!(seen.iter().any(|one| one.answered > 0) && seen.iter().any(|one| one.refused > 0), "{seen:?}");
+    assert!(
+        seen.iter().any(|one| one.answered > 0) && seen.iter().any(|one| one.refused > 0),
+        "{seen:?}"
+    );
 }
 
 /// The test blocks the runtime's only thread, so the runtime cannot know of the queued connections.
@@ -94,7 +106,9 @@ async fn a_client_queued_before_close_is_served() {
     let address: SocketAddr = "127.44.8.9:8080".parse().unwrap();
     let holder = holder(address);
     holder.hold(Token::new(1, 7), soon()).await.unwrap();
-    let clients: Vec<_> = (0..20).map(|_| TcpStream::connect(address).unwrap()).collect();
+    let clients: Vec<_> = (0..20)
+        .map(|_| TcpStream::connect(address).unwrap())
+        .collect();
     holder.close().await;
     for mut client in clients {
         let mut answer = [0];
@@ -116,11 +130,26 @@ async fn a_second_node_cannot_listen_until_the_first_releases() {
     let refused = second.hold(Token::new(1, 2), soon()).await;
     assert_eq!(refused, Err(AddressProviderError::Held(address)));
     assert_eq!(second.observe().attached, None);
-    assert!(second.observe().error.is_some_and(|error| error.contains("held by another process")));
-    assert_eq!(first.observe(), Observation { attached: Some(Token::new(1, 1)), ..Observation::default() });
+    assert!(
+        second
+            .observe()
+            .error
+            .is_some_and(|error| error.contains("held by another process"))
+    );
+    assert_eq!(
+        first.observe(),
+        Observation {
+            attached: Some(Token::new(1, 1)),
+            ..Observation::default()
+        }
+    );
 
     first.close().await;
-    assert_eq!(answer(address).await, None, "closed: no new connection is accepted");
+    assert_eq!(
+        answer(address).await,
+        None,
+        "closed: no new connection is accepted"
+    );
     let still = second.hold(Token::new(1, 2), soon()).await;
     assert_eq!(
         still,
@@ -144,8 +173,15 @@ async fn holding_again_extends_the_lease_and_repairs_the_listener() {
     let address: SocketAddr = "127.44.8.2:8080".parse().unwrap();
     let holder = holder(address);
     let token = Token::new(1, 3);
-    holder.hold(token, boot_now() - Duration::from_millis(1)).await.unwrap();
-    assert_eq!(holder.observe().attached, None, "an expired lease attaches no address");
+    holder
+        .hold(token, boot_now() - Duration::from_millis(1))
+        .await
+        .unwrap();
+    assert_eq!(
+        holder.observe().attached,
+        None,
+        "an expired lease attaches no address"
+    );
     assert_eq!(answer(address).await, None);
     holder.hold(token, soon()).await.unwrap();
     assert_eq!(holder.observe().attached, Some(token));
@@ -163,6 +199,9 @@ async fn a_bind_error_names_the_address() {
     let address: SocketAddr = "192.0.2.1:8080".parse().unwrap();
     let holder = holder(address);
     let refused = holder.hold(Token::new(1, 1), soon()).await.unwrap_err();
-    assert!(refused.to_string().starts_with("192.0.2.1:8080: "), "{refused}");
+    assert!(
+        refused.to_string().starts_with("192.0.2.1:8080: "),
+        "{refused}"
+    );
     assert!(!address_lock::is_taken(address), "the name is given back");
 }

@@ -7,8 +7,8 @@ use super::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeader, AddressHeaderFlags, AddressMessage, AddressScope,
-    CacheInfo,
+    AddressAttribute, AddressFlags, AddressHeader, AddressHeaderFlags, AddressMessage,
+    AddressScope, CacheInfo,
 };
 use netlink_packet_route::link::LinkFlags;
 use netlink_packet_route::route::{RouteHeader, RouteType};
@@ -48,7 +48,11 @@ pub(super) struct AddressHandle {
 
 impl AddressHandle {
     pub(super) fn open(ip: IpAddr, interface: &str) -> io::Result<Self> {
-        Ok(Self { line: NetlinkSocket::open(NETLINK_ROUTE)?, ip, interface: interface.to_owned() })
+        Ok(Self {
+            line: NetlinkSocket::open(NETLINK_ROUTE)?,
+            ip,
+            interface: interface.to_owned(),
+        })
     }
 
     /// Reads the current state of the interface, which may have been recreated.
@@ -78,8 +82,13 @@ impl AddressHandle {
         let mut lifetime = CacheInfo::default();
         lifetime.ifa_valid = seconds.unwrap_or(FOR_EVER);
         lifetime.ifa_preferred = 0;
-        message.attributes.push(AddressAttribute::CacheInfo(lifetime));
-        self.line.change(RouteMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
+        message
+            .attributes
+            .push(AddressAttribute::CacheInfo(lifetime));
+        self.line.change(
+            RouteMessage::NewAddress(message),
+            NLM_F_CREATE | NLM_F_REPLACE,
+        )
     }
 
     /// Removes the address, if present.
@@ -99,7 +108,10 @@ impl AddressHandle {
     pub(super) fn clear(&mut self) -> io::Result<()> {
         self.remove()?;
         match self.assignments()?.first() {
-            Some(left) => Err(io::Error::new(io::ErrorKind::AddrInUse, self.configured(left))),
+            Some(left) => Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                self.configured(left),
+            )),
             None => Ok(()),
         }
     }
@@ -153,7 +165,10 @@ impl AddressHandle {
         found
             .map(|found| {
                 let interface = self.name_of(found.header.index)?;
-                Ok(Assignment { interface, prefix: found.header.prefix_len })
+                Ok(Assignment {
+                    interface,
+                    prefix: found.header.prefix_len,
+                })
             })
             .collect()
     }
@@ -163,18 +178,24 @@ impl AddressHandle {
         question.header.family = self.family();
         let answers = self.line.list(RouteMessage::GetAddress(question))?;
         let is_it = |attribute: &AddressAttribute| match attribute {
-            AddressAttribute::Address(address) | AddressAttribute::Local(address) => *address == self.ip,
+            AddressAttribute::Address(address) | AddressAttribute::Local(address) => {
+                *address == self.ip
+            }
             _ => false,
         };
         let found = answers.into_iter().filter_map(|answer| match answer {
             RouteMessage::NewAddress(address) => Some(address),
             _ => None,
         });
-        Ok(found.filter(|found| found.attributes.iter().any(is_it)).collect())
+        Ok(found
+            .filter(|found| found.attributes.iter().any(is_it))
+            .collect())
     }
 
     fn name_of(&mut self, index: u32) -> io::Result<String> {
-        read_link(&mut self.line, Link::numbered(index))?.name.ok_or_else(|| Errno::NODEV.into())
+        read_link(&mut self.line, Link::numbered(index))?
+            .name
+            .ok_or_else(|| Errno::NODEV.into())
     }
 
     /// Whether packets to the address are delivered locally. An IPv6 address exists briefly before that,
@@ -187,7 +208,9 @@ impl AddressHandle {
             ..RouteHeader::default()
         };
         let answers = match self.line.get(RouteMessage::GetRoute(header, self.ip)) {
-            Err(error) if is_errno(&error, Errno::NETUNREACH) || is_errno(&error, Errno::HOSTUNREACH) => {
+            Err(error)
+                if is_errno(&error, Errno::NETUNREACH) || is_errno(&error, Errno::HOSTUNREACH) =>
+            {
                 return Ok(false);
             }
             answers => answers?,
@@ -207,7 +230,10 @@ impl AddressHandle {
             index,
             ..AddressHeader::default()
         };
-        message.attributes = vec![AddressAttribute::Local(self.ip), AddressAttribute::Address(self.ip)];
+        message.attributes = vec![
+            AddressAttribute::Local(self.ip),
+            AddressAttribute::Address(self.ip),
+        ];
         message
     }
 
@@ -244,15 +270,28 @@ pub(super) fn list_addresses(
     let mut request = AddressMessage::default();
     request.header.family = family;
     let own = |response| {
-        let RouteMessage::NewAddress(message) = response else { return None };
+        let RouteMessage::NewAddress(message) = response else {
+            return None;
+        };
         // On a point-to-point link, only the attribute `Local` has this host's address.
-        let addresses = message.attributes.iter().filter_map(|attribute| match attribute {
-            AddressAttribute::Local(address) => Some((true, *address)),
-            AddressAttribute::Address(address) => Some((false, *address)),
-            _ => None,
-        });
+        let addresses = message
+            .attributes
+            .iter()
+            .filter_map(|attribute| match attribute {
+                AddressAttribute::Local(address) => Some((true, *address)),
+                AddressAttribute::Address(address) => Some((false, *address)),
+                _ => None,
+            });
         let network = Selector::network(addresses.clone().min()?.1, message.header.prefix_len);
-        Some(HostAddress { address: addresses.max()?.1, network, interface: message.header.index })
+        Some(HostAddress {
+            address: addresses.max()?.1,
+            network,
+            interface: message.header.index,
+        })
     };
-    Ok(socket.list(RouteMessage::GetAddress(request))?.into_iter().filter_map(own).collect())
+    Ok(socket
+        .list(RouteMessage::GetAddress(request))?
+        .into_iter()
+        .filter_map(own)
+        .collect())
 }

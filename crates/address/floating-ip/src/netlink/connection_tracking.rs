@@ -7,8 +7,8 @@ use super::kernel::socket::{NetlinkSocket, is_errno};
 use crate::connection::Flow;
 use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_netfilter::conntrack::{
-    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol, Status,
-    Tuple,
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol,
+    Status, Tuple,
 };
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily};
 use netlink_sys::protocols::NETLINK_NETFILTER;
@@ -41,12 +41,24 @@ pub(crate) struct ConnectionTracker {
 impl ConnectionTracker {
     /// Makes the next packet to a client count as a reply on an established connection. An existing entry stays unchanged.
     pub(crate) fn track(&mut self, flow: Flow) {
-        if self.checked_at.is_none_or(|at| at.elapsed() >= RESTORE_INTERVAL) {
+        if self
+            .checked_at
+            .is_none_or(|at| at.elapsed() >= RESTORE_INTERVAL)
+        {
             // A request would load the modules on a host that does not use them.
-            let is_used = std::fs::read_to_string(COUNT_FILE).is_ok_and(|count| count.trim() != "0");
-            let open = || self.socket.take().or_else(|| NetlinkSocket::open(NETLINK_NETFILTER).ok());
+            let is_used =
+                std::fs::read_to_string(COUNT_FILE).is_ok_and(|count| count.trim() != "0");
+            let open = || {
+                self.socket
+                    .take()
+                    .or_else(|| NetlinkSocket::open(NETLINK_NETFILTER).ok())
+            };
             let socket = is_used.then(open).flatten();
-            *self = Self { socket, added: BTreeSet::new(), checked_at: Some(Instant::now()) };
+            *self = Self {
+                socket,
+                added: BTreeSet::new(),
+                checked_at: Some(Instant::now()),
+            };
         }
         if let Some(socket) = self.socket.as_mut().filter(|_| self.added.insert(flow))
             && let Err(error) = socket.change(entry(flow), NLM_F_CREATE | NLM_F_EXCL)
@@ -60,7 +72,8 @@ impl ConnectionTracker {
 fn entry(Flow { address, tuple }: Flow) -> NetfilterMessage {
     let (client, server) = ((tuple.client, tuple.client_port), (address, tuple.port));
     // The tracker sees only one direction, so it must not check the windows.
-    let liberal = |kind| ProtoInfoTCP::Other(DefaultNla::new(kind, vec![IP_CT_TCP_FLAG_BE_LIBERAL; 2]));
+    let liberal =
+        |kind| ProtoInfoTCP::Other(DefaultNla::new(kind, vec![IP_CT_TCP_FLAG_BE_LIBERAL; 2]));
     let tcp = vec![
         ProtoInfoTCP::State(TCP_CONNTRACK_ESTABLISHED),
         liberal(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL),
@@ -73,13 +86,23 @@ fn entry(Flow { address, tuple }: Flow) -> NetfilterMessage {
         ConntrackAttribute::CtaStatus(Status::Confirmed | Status::SeenReply),
         ConntrackAttribute::CtaProtoInfo(vec![ProtoInfo::TCP(tcp)]),
     ];
-    let family = if address.is_ipv4() { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 };
-    NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), ConntrackMessage::New(attributes))
+    let family = if address.is_ipv4() {
+        NetfilterProtoFamily::IPv4
+    } else {
+        NetfilterProtoFamily::IPv6
+    };
+    NetfilterMessage::new(
+        NetfilterHeader::new(family, 0, 0),
+        ConntrackMessage::New(attributes),
+    )
 }
 
 fn direction(from: (IpAddr, u16), to: (IpAddr, u16)) -> Vec<Tuple> {
     vec![
-        Tuple::Ip(vec![IPTuple::SourceAddress(from.0), IPTuple::DestinationAddress(to.0)]),
+        Tuple::Ip(vec![
+            IPTuple::SourceAddress(from.0),
+            IPTuple::DestinationAddress(to.0),
+        ]),
         Tuple::Proto(vec![
             ProtoTuple::Protocol(Protocol::Tcp),
             ProtoTuple::SourcePort(from.1),

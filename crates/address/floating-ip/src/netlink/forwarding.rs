@@ -1,6 +1,8 @@
 //! Forwards media from a floating IP to the instance that owns the port, in a separate nftables table.
 
-use super::forwarding_rules::{CHAINS, Chain, ChainHook, Rule, ice_checks, of_address, relayed, to_instance};
+use super::forwarding_rules::{
+    CHAINS, Chain, ChainHook, Rule, ice_checks, of_address, relayed, to_instance,
+};
 use super::kernel::nftables::{self, Change, comment, commit, is_dormant};
 use super::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
@@ -54,7 +56,10 @@ pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingErro
     // Forwarding works without `nft_log`.
     static CAN_LOG: AtomicBool = AtomicBool::new(true);
     let mut result = reconcile(&rules(wanted, CAN_LOG.load(Ordering::Relaxed)));
-    if result.as_ref().is_err_and(|error| is_errno(error, Errno::NOENT)) {
+    if result
+        .as_ref()
+        .is_err_and(|error| is_errno(error, Errno::NOENT))
+    {
         result = reconcile(&rules(wanted, false)).inspect(|_| {
             tracing::warn!("planned moves will interrupt forwarded calls; load the modules nft_log and nfnetlink_log, and reload the node");
             CAN_LOG.store(false, Ordering::Relaxed);
@@ -72,7 +77,8 @@ fn reconcile(wanted: &[Rule]) -> io::Result<bool> {
     let mut line = NetlinkSocket::open(NETLINK_NETFILTER)?;
     let found = nftables::labels(&mut line, FAMILY, TABLE)?;
     // An empty table does not appear in a list of rules.
-    let is_there = |line: &mut NetlinkSocket| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
+    let is_there =
+        |line: &mut NetlinkSocket| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
     if wanted.is_empty() {
         if found.is_empty() && !is_there(&mut line)? {
             return Ok(false);
@@ -82,8 +88,13 @@ fn reconcile(wanted: &[Rule]) -> io::Result<bool> {
             removed => removed.map(|()| true),
         };
     }
-    if is_same(found.into_iter().map(|rule| (rule.chain, rule.comment)).collect(), wanted)
-        && is_there(&mut line)?
+    if is_same(
+        found
+            .into_iter()
+            .map(|rule| (rule.chain, rule.comment))
+            .collect(),
+        wanted,
+    ) && is_there(&mut line)?
     {
         return Ok(false);
     }
@@ -92,16 +103,35 @@ fn reconcile(wanted: &[Rule]) -> io::Result<bool> {
 }
 
 fn rules(wanted: &[ForwardedAddress], can_log: bool) -> Vec<Rule> {
-    let wanted: Vec<_> = wanted.iter().filter(|forwarded| !forwarded.routes.is_empty()).collect();
-    let routes: BTreeSet<_> = wanted.iter().flat_map(|forwarded| &forwarded.routes).copied().collect();
-    let of_addresses = wanted.iter().flat_map(|forwarded| of_address(forwarded.address));
-    let checks = wanted.iter().filter(|_| can_log).flat_map(|forwarded| ice_checks(forwarded.address));
+    let wanted: Vec<_> = wanted
+        .iter()
+        .filter(|forwarded| !forwarded.routes.is_empty())
+        .collect();
+    let routes: BTreeSet<_> = wanted
+        .iter()
+        .flat_map(|forwarded| &forwarded.routes)
+        .copied()
+        .collect();
+    let of_addresses = wanted
+        .iter()
+        .flat_map(|forwarded| of_address(forwarded.address));
+    let checks = wanted
+        .iter()
+        .filter(|_| can_log)
+        .flat_map(|forwarded| ice_checks(forwarded.address));
     let relayed = relayed().into_iter().filter(|_| !wanted.is_empty());
-    relayed.chain(routes.into_iter().map(to_instance)).chain(of_addresses).chain(checks).collect()
+    relayed
+        .chain(routes.into_iter().map(to_instance))
+        .chain(of_addresses)
+        .chain(checks)
+        .collect()
 }
 
 fn is_same(mut found: Vec<(String, Vec<u8>)>, wanted: &[Rule]) -> bool {
-    let mut wanted: Vec<_> = wanted.iter().map(|rule| (rule.chain.to_owned(), comment(&rule.name))).collect();
+    let mut wanted: Vec<_> = wanted
+        .iter()
+        .map(|rule| (rule.chain.to_owned(), comment(&rule.name)))
+        .collect();
     wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable sort: keeps the order within a chain
     found.sort_by(|one, other| one.0.cmp(&other.0));
     found == wanted
@@ -111,10 +141,21 @@ fn is_same(mut found: Vec<(String, Vec<u8>)>, wanted: &[Rule]) -> bool {
 fn replacement(rules: &[Rule]) -> Vec<Change> {
     let table = || NfTablesMessage::NewTable(nftables::named(TABLE));
     // Create the table first, so that deleting it cannot fail.
-    let mut batch =
-        vec![(FAMILY, table(), NLM_F_CREATE), (FAMILY, delete(), 0), (FAMILY, table(), NLM_F_CREATE)];
-    batch.extend(CHAINS.iter().map(|chain| (FAMILY, new_chain(chain), NLM_F_CREATE)));
-    batch.extend(rules.iter().map(|rule| (FAMILY, new_rule(rule), NLM_F_CREATE | NLM_F_APPEND)));
+    let mut batch = vec![
+        (FAMILY, table(), NLM_F_CREATE),
+        (FAMILY, delete(), 0),
+        (FAMILY, table(), NLM_F_CREATE),
+    ];
+    batch.extend(
+        CHAINS
+            .iter()
+            .map(|chain| (FAMILY, new_chain(chain), NLM_F_CREATE)),
+    );
+    batch.extend(
+        rules
+            .iter()
+            .map(|rule| (FAMILY, new_rule(rule), NLM_F_CREATE | NLM_F_APPEND)),
+    );
     batch
 }
 
@@ -123,11 +164,24 @@ fn delete() -> NfTablesMessage {
 }
 
 fn new_chain(chain: &Chain) -> NfTablesMessage {
-    let mut attributes =
-        vec![ChainAttribute::Table(TABLE.to_owned()), ChainAttribute::Name(chain.name.to_owned())];
-    if let Some(ChainHook { kind, hook, priority }) = chain.base {
-        let hook = vec![Hook::Number(hook.into()), Hook::Priority(priority.cast_unsigned())];
-        attributes.extend([ChainAttribute::Hook(hook), ChainAttribute::Type(kind.to_owned())]);
+    let mut attributes = vec![
+        ChainAttribute::Table(TABLE.to_owned()),
+        ChainAttribute::Name(chain.name.to_owned()),
+    ];
+    if let Some(ChainHook {
+        kind,
+        hook,
+        priority,
+    }) = chain.base
+    {
+        let hook = vec![
+            Hook::Number(hook.into()),
+            Hook::Priority(priority.cast_unsigned()),
+        ];
+        attributes.extend([
+            ChainAttribute::Hook(hook),
+            ChainAttribute::Type(kind.to_owned()),
+        ]);
     }
     NfTablesMessage::NewChain(ChainMessage { attributes })
 }
@@ -136,7 +190,13 @@ fn new_rule(rule: &Rule) -> NfTablesMessage {
     let attributes = vec![
         RuleAttribute::Table(TABLE.to_owned()),
         RuleAttribute::Chain(rule.chain.to_owned()),
-        RuleAttribute::Expressions(rule.expressions.iter().cloned().map(ListAttribute::from).collect()),
+        RuleAttribute::Expressions(
+            rule.expressions
+                .iter()
+                .cloned()
+                .map(ListAttribute::from)
+                .collect(),
+        ),
         RuleAttribute::UserData(comment(&rule.name)),
     ];
     NfTablesMessage::NewRule(RuleMessage { attributes })
@@ -146,7 +206,12 @@ fn new_rule(rule: &Rule) -> NfTablesMessage {
 pub fn packets_are_not_forwarded(floating: IpAddr) -> Option<&'static str> {
     let (path, key) = match floating {
         IpAddr::V4(_) => ("/proc/sys/net/ipv4/ip_forward", "net.ipv4.ip_forward"),
-        IpAddr::V6(_) => ("/proc/sys/net/ipv6/conf/all/forwarding", "net.ipv6.conf.all.forwarding"),
+        IpAddr::V6(_) => (
+            "/proc/sys/net/ipv6/conf/all/forwarding",
+            "net.ipv6.conf.all.forwarding",
+        ),
     };
-    fs::read_to_string(path).is_ok_and(|text| text.trim() == "0").then_some(key)
+    fs::read_to_string(path)
+        .is_ok_and(|text| text.trim() == "0")
+        .then_some(key)
 }

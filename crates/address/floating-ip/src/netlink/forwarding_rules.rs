@@ -5,9 +5,9 @@
 //! the kernel expires the address's lifetime.
 
 use super::fence::rules::{
-    DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, NFPROTO_IPV4,
-    NFPROTO_IPV6, PacketField, REGISTER, STUN_COOKIE, STUN_TYPE, accept_on_relay, compare, equals, jump,
-    load, meta, verdict,
+    DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP,
+    NFPROTO_IPV4, NFPROTO_IPV6, PacketField, REGISTER, STUN_COOKIE, STUN_TYPE, accept_on_relay,
+    compare, equals, jump, load, meta, verdict,
 };
 use super::ice_checks::LOG_GROUP;
 use netlink_packet_core::DefaultNla;
@@ -73,15 +73,33 @@ pub(super) struct Rule {
     pub(super) expressions: Vec<Expressions>,
 }
 
-const fn base(name: &'static str, kind: &'static str, hook: InetHookNumber, priority: i32) -> Chain {
-    Chain { name, base: Some(ChainHook { kind, hook, priority }) }
+const fn base(
+    name: &'static str,
+    kind: &'static str,
+    hook: InetHookNumber,
+    priority: i32,
+) -> Chain {
+    Chain {
+        name,
+        base: Some(ChainHook {
+            kind,
+            hook,
+            priority,
+        }),
+    }
 }
 
 /// The chains, each after its jump targets. The priorities are `nft`'s `raw`, `mangle`, `dstnat` and `srcnat`; `leave`
 /// runs after the reverse translation.
 pub(super) const CHAINS: [Chain; 8] = [
-    Chain { name: "instances4", base: None },
-    Chain { name: "instances6", base: None },
+    Chain {
+        name: "instances4",
+        base: None,
+    },
+    Chain {
+        name: "instances6",
+        base: None,
+    },
     base("arrive", "filter", InetHookNumber::PreRouting, -300),
     base("checks", "filter", InetHookNumber::PreRouting, -150),
     base("repeat", "nat", InetHookNumber::LocalOut, -100),
@@ -136,15 +154,34 @@ pub(super) fn relayed() -> [Rule; 2] {
 
 /// The rules of one floating IP.
 pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
-    let Family { version, source, destination, original_destination, instances } = family(address);
+    let Family {
+        version,
+        source,
+        destination,
+        original_destination,
+        instances,
+    } = family(address);
     let is = |place: PacketField| {
-        [meta(MetaKey::Nfproto), equals(&[version]), load(place), equals(&bytes(address))]
+        [
+            meta(MetaKey::Nfproto),
+            equals(&[version]),
+            load(place),
+            equals(&bytes(address)),
+        ]
     };
     let elsewhere = |flag: u32| {
-        [lookup(flag), compare(Operator::NotEqual, RTN_LOCAL.to_ne_bytes().to_vec()), drop_packet()]
+        [
+            lookup(flag),
+            compare(Operator::NotEqual, RTN_LOCAL.to_ne_bytes().to_vec()),
+            drop_packet(),
+        ]
     };
     let send = |protocol: u8| {
-        [&is(destination)[..], &[meta(MetaKey::L4Proto), equals(&[protocol]), jump(instances)]].concat()
+        [
+            &is(destination)[..],
+            &[meta(MetaKey::L4Proto), equals(&[protocol]), jump(instances)],
+        ]
+        .concat()
     };
     // The response must return through this host, regardless of the instance's route to the client.
     let answer_through_here = vec![
@@ -153,22 +190,41 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
         compare(Operator::NotEqual, vec![0; 4]),
         tracked(original_destination, Some(IP_CT_DIR_ORIGINAL)),
         equals(&bytes(address)),
-        Expressions::Other { expression_type: "masq".to_owned(), attributes: Vec::new() },
+        Expressions::Other {
+            expression_type: "masq".to_owned(),
+            attributes: Vec::new(),
+        },
     ];
-    let rule =
-        |chain, what: &str, expressions| Rule { chain, name: format!("{what} {address}"), expressions };
+    let rule = |chain, what: &str, expressions| Rule {
+        chain,
+        name: format!("{what} {address}"),
+        expressions,
+    };
     vec![
-        rule("arrive", "not held here: to", [&is(destination)[..], &elsewhere(NFTA_FIB_F_DADDR)].concat()),
+        rule(
+            "arrive",
+            "not held here: to",
+            [&is(destination)[..], &elsewhere(NFTA_FIB_F_DADDR)].concat(),
+        ),
         rule("send", "UDP to", send(IPPROTO_UDP)),
         rule("send", "TCP to", send(IPPROTO_TCP)),
         rule("return", "through here: to", answer_through_here),
-        rule("leave", "not held here: from", [&is(source)[..], &elsewhere(NFTA_FIB_F_SADDR)].concat()),
+        rule(
+            "leave",
+            "not held here: from",
+            [&is(source)[..], &elsewhere(NFTA_FIB_F_SADDR)].concat(),
+        ),
     ]
 }
 
 /// Copies the connectivity checks to a floating IP for this process, and forwards those that it repeats.
 pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
-    let Family { version, destination, instances, .. } = family(address);
+    let Family {
+        version,
+        destination,
+        instances,
+        ..
+    } = family(address);
     let is_check = [
         [meta(MetaKey::Nfproto), equals(&[version])],
         [meta(MetaKey::L4Proto), equals(&[IPPROTO_UDP])],
@@ -184,7 +240,10 @@ pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
         tracked(NFT_CT_STATUS, None),
         masked(answered),
         equals(&answered.to_ne_bytes()),
-        Expressions::Other { expression_type: "log".to_owned(), attributes: vec![group] },
+        Expressions::Other {
+            expression_type: "log".to_owned(),
+            attributes: vec![group],
+        },
     ];
     let is_repeated = compare(Operator::NotEqual, RTN_LOCAL.to_ne_bytes().to_vec());
     let forward = vec![lookup(NFTA_FIB_F_SADDR), is_repeated, jump(instances)];
@@ -197,7 +256,9 @@ pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
 
 /// The rule that forwards to one instance.
 pub(super) fn to_instance(MediaRoute { ports, to }: MediaRoute) -> Rule {
-    let Family { version, instances, .. } = family(to);
+    let Family {
+        version, instances, ..
+    } = family(to);
     let port = |operator, port: u16| compare(operator, port.to_be_bytes().to_vec());
     let address = Expressions::Immediate(vec![
         Immediate::DestinationRegister(REGISTER),
@@ -218,7 +279,11 @@ pub(super) fn to_instance(MediaRoute { ports, to }: MediaRoute) -> Rule {
         address,
         translate,
     ];
-    Rule { chain: instances, name: format!("ports {ports} to {to}"), expressions }
+    Rule {
+        chain: instances,
+        name: format!("ports {ports} to {to}"),
+        expressions,
+    }
 }
 
 /// Looks up the address type in the routing table.
@@ -235,9 +300,16 @@ fn lookup(flag: u32) -> Expressions {
 
 /// Loads a value from connection tracking.
 fn tracked(key: u32, direction: Option<u8>) -> Expressions {
-    let mut attributes = vec![number(NFTA_CT_DREG, REGISTER.into()), number(NFTA_CT_KEY, key)];
-    attributes.extend(direction.map(|direction| DefaultNla::new(NFTA_CT_DIRECTION, vec![direction])));
-    Expressions::Other { expression_type: "ct".to_owned(), attributes }
+    let mut attributes = vec![
+        number(NFTA_CT_DREG, REGISTER.into()),
+        number(NFTA_CT_KEY, key),
+    ];
+    attributes
+        .extend(direction.map(|direction| DefaultNla::new(NFTA_CT_DIRECTION, vec![direction])));
+    Expressions::Other {
+        expression_type: "ct".to_owned(),
+        attributes,
+    }
 }
 
 fn masked(bits: u32) -> Expressions {

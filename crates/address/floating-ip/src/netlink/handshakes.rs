@@ -16,7 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Waits until an address has no recent handshake, for at most `limit`. It reads the kernel's list on `runtime`.
 pub(super) async fn finish_handshakes(address: IpAddr, limit: Duration, runtime: &Handle) {
     let finished = async {
-        while let Ok(Ok(ages)) = runtime.spawn_blocking(move || handshake_ages(address)).await
+        while let Ok(Ok(ages)) = runtime
+            .spawn_blocking(move || handshake_ages(address))
+            .await
             && ages.iter().any(|age| *age < ROUND_TRIP_MAX)
         {
             sleep(POLL_INTERVAL).await;
@@ -50,12 +52,17 @@ mod tests {
         let mut delays = Vec::new();
         for _ in 0..10 {
             let scanner = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None).unwrap();
-            scanner.attach_filter(&[SockFilter::new(0x06, 0, 0, 0)]).unwrap(); // drops the SYN-ACK
+            scanner
+                .attach_filter(&[SockFilter::new(0x06, 0, 0, 0)])
+                .unwrap(); // drops the SYN-ACK
             scanner.connect(&server.into()).unwrap_err();
             delays.push(delay(server.ip(), 2 * POLL_INTERVAL).await);
         }
         assert_eq!(delays.iter().max(), Some(&(2 * POLL_INTERVAL)));
-        assert_eq!(delay([127, 44, 6, 5].into(), ROUND_TRIP_MAX).await, Duration::ZERO);
+        assert_eq!(
+            delay([127, 44, 6, 5].into(), ROUND_TRIP_MAX).await,
+            Duration::ZERO
+        );
         std::thread::sleep(2 * ROUND_TRIP_MAX);
         assert_eq!(delay(server.ip(), ROUND_TRIP_MAX).await, Duration::ZERO);
     }

@@ -43,17 +43,32 @@ impl IceCheck {
     /// Returns `None` for an IP header with options or extensions.
     fn parse(packet: &[u8]) -> Option<Self> {
         let (client, server, datagram): (IpAddr, IpAddr, _) = if *packet.first()? == 0x45 {
-            let (header, rest) = packet.split_first_chunk::<20>().filter(|(header, _)| header[9] == UDP)?;
-            ((*header[12..].first_chunk::<4>()?).into(), (*header.last_chunk::<4>()?).into(), rest)
+            let (header, rest) = packet
+                .split_first_chunk::<20>()
+                .filter(|(header, _)| header[9] == UDP)?;
+            (
+                (*header[12..].first_chunk::<4>()?).into(),
+                (*header.last_chunk::<4>()?).into(),
+                rest,
+            )
         } else {
             let is_udp = |header: &[u8]| header[0] >> 4 == 6 && header[6] == UDP;
-            let (header, rest) = packet.split_first_chunk::<40>().filter(|(header, _)| is_udp(*header))?;
-            ((*header[8..].first_chunk::<16>()?).into(), (*header.last_chunk::<16>()?).into(), rest)
+            let (header, rest) = packet
+                .split_first_chunk::<40>()
+                .filter(|(header, _)| is_udp(*header))?;
+            (
+                (*header[8..].first_chunk::<16>()?).into(),
+                (*header.last_chunk::<16>()?).into(),
+                rest,
+            )
         };
         let (udp, request) = datagram.split_first_chunk::<8>()?;
         let port = |at: usize| u16::from_be_bytes([udp[at], udp[at + 1]]);
         let flow = Flow::new((client, port(0)).into(), (server, port(2)).into());
-        (request.len() <= REQUEST_BYTES_MAX).then(|| Self { flow, request: request.to_vec() })
+        (request.len() <= REQUEST_BYTES_MAX).then(|| Self {
+            flow,
+            request: request.to_vec(),
+        })
     }
 
     /// Whether this is one whole binding request within the size limit, between addresses of one family.
@@ -100,7 +115,9 @@ impl IceCheck {
             socket.set_ip_transparent_v6(true)?;
         }
         socket.bind(&client.into())?;
-        socket.send_to(&self.request, &SocketAddr::new(address, tuple.port).into()).map(drop)
+        socket
+            .send_to(&self.request, &SocketAddr::new(address, tuple.port).into())
+            .map(drop)
     }
 }
 
@@ -112,15 +129,23 @@ impl IceCheckReader {
     pub fn open() -> io::Result<Self> {
         let mut socket = NetlinkSocket::open(NETLINK_NETFILTER)?;
         let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, LOG_GROUP);
-        let settings =
-            vec![ConfigCmd::Bind.into(), ConfigMode::PACKET_MAX.into(), Timeout::from(BATCH_TIME).into()];
-        socket.change(NetfilterMessage::new(header, ULogMessage::Config(settings)), 0)?;
+        let settings = vec![
+            ConfigCmd::Bind.into(),
+            ConfigMode::PACKET_MAX.into(),
+            Timeout::from(BATCH_TIME).into(),
+        ];
+        socket.change(
+            NetfilterMessage::new(header, ULogMessage::Config(settings)),
+            0,
+        )?;
         Ok(Self(socket))
     }
 
     /// Returns the checks that are waiting. The kernel drops those that exceed the socket's buffer.
     pub fn read(&self) -> Vec<IceCheck> {
-        let messages = (0..DATAGRAMS_MAX).map_while(|_| self.0.notifications().ok()).flatten();
+        let messages = (0..DATAGRAMS_MAX)
+            .map_while(|_| self.0.notifications().ok())
+            .flatten();
         let attributes = messages.flat_map(|message: NetfilterMessage| match message.inner {
             NetfilterMessageInner::ULog(ULogMessage::Packet(attributes)) => attributes,
             _ => Vec::new(),

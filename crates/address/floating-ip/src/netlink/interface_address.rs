@@ -51,7 +51,10 @@ impl InterfaceAddress {
     pub(super) fn guard(&mut self) -> io::Result<Interface> {
         let interface = self.address.interface()?;
         if !interface.is_up {
-            return Err(io::Error::new(io::ErrorKind::NetworkDown, "the interface is down"));
+            return Err(io::Error::new(
+                io::ErrorKind::NetworkDown,
+                "the interface is down",
+            ));
         }
         self.guarded = Some(interface.index);
         self.is_guarded.store(true, Ordering::Release);
@@ -74,8 +77,12 @@ impl InterfaceAddress {
 
     /// Refreshes the address's lifetime. Returns false if the lease has expired; the kernel then removes the address.
     pub(super) fn refresh(&mut self) -> io::Result<bool> {
-        let Some(lease) = self.lease.clone() else { return Ok(false) };
-        let Some(guarded) = self.guarded else { return Ok(lease.holds()) };
+        let Some(lease) = self.lease.clone() else {
+            return Ok(false);
+        };
+        let Some(guarded) = self.guarded else {
+            return Ok(lease.holds());
+        };
         let interface = self.address.interface()?;
         if interface.index != guarded || !interface.is_up {
             // The interface is down or was recreated, and its egress rules vanished with the old one.
@@ -86,7 +93,8 @@ impl InterfaceAddress {
         if rest.is_zero() {
             return Ok(false);
         }
-        self.address.put(interface.index, self.layers.lifetime(rest))?;
+        self.address
+            .put(interface.index, self.layers.lifetime(rest))?;
         if !lease.holds() {
             // The process stalled meanwhile, so the lifetime would exceed the lease.
             self.address.remove()?;

@@ -59,12 +59,18 @@ impl RelayDevice {
         if let Some(obstacle) = relay_obstacle() {
             return Err(io::Error::other(obstacle));
         }
-        let queues = Tun::builder().name(&format!("{RELAY_PREFIX}%d")).build().map_err(|error| {
-            io::Error::other(format!(
-                "no TUN device can be created ({error}); give this program CAP_NET_ADMIN"
-            ))
-        })?;
-        let tun = queues.into_iter().next().ok_or_else(|| io::Error::other("the TUN device has no queue"))?;
+        let queues = Tun::builder()
+            .name(&format!("{RELAY_PREFIX}%d"))
+            .build()
+            .map_err(|error| {
+                io::Error::other(format!(
+                    "no TUN device can be created ({error}); give this program CAP_NET_ADMIN"
+                ))
+            })?;
+        let tun = queues
+            .into_iter()
+            .next()
+            .ok_or_else(|| io::Error::other("the TUN device has no queue"))?;
         let index = tun.index().map_err(io::Error::other)?;
         Ok(Self {
             tun,
@@ -80,7 +86,11 @@ impl RelayDevice {
         let mut families = self.families.lock();
         let added = routes::add(self.tun.name(), self.index, address.is_ipv6()).and_then(|()| {
             if let Entry::Vacant(family) = families.entry(address.is_ipv6()) {
-                family.insert(Diversion::install(self.tun.name(), self.index, address.is_ipv6())?);
+                family.insert(Diversion::install(
+                    self.tun.name(),
+                    self.index,
+                    address.is_ipv6(),
+                )?);
             }
             Ok(())
         });
@@ -89,8 +99,15 @@ impl RelayDevice {
         }
         added.map_err(|error| {
             let is_missing = is_errno(&error, Errno::NOENT) || is_errno(&error, Errno::OPNOTSUPP);
-            let remedy = if is_missing { "; it needs the modules nft_dup_ipv4 and nft_dup_ipv6" } else { "" };
-            io::Error::new(error.kind(), format!("the kernel rejects the relay's rules: {error}{remedy}"))
+            let remedy = if is_missing {
+                "; it needs the modules nft_dup_ipv4 and nft_dup_ipv6"
+            } else {
+                ""
+            };
+            io::Error::new(
+                error.kind(),
+                format!("the kernel rejects the relay's rules: {error}{remedy}"),
+            )
         })
     }
 
@@ -106,7 +123,12 @@ impl RelayDevice {
     /// Starts or stops diverting the clients' packets of these connections.
     pub fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
         for (is_ipv6, diversion) in &mut *self.families.lock() {
-            diversion.set(flows.iter().filter(|flow| flow.address.is_ipv6() == *is_ipv6), is_diverted)?;
+            diversion.set(
+                flows
+                    .iter()
+                    .filter(|flow| flow.address.is_ipv6() == *is_ipv6),
+                is_diverted,
+            )?;
         }
         Ok(())
     }
@@ -135,7 +157,11 @@ impl RelayDevice {
 
     /// Returns the number of diverted packets since the rules were added, whether or not they have reached this process.
     pub fn diverted_packets(&self) -> u64 {
-        self.families.lock().values().filter_map(|diversion| diversion.packets().ok()).sum()
+        self.families
+            .lock()
+            .values()
+            .filter_map(|diversion| diversion.packets().ok())
+            .sum()
     }
 
     /// Sends a reply to its client, and returns false if a firewall rule forbids it. TCP repeats a packet that fails.
@@ -144,13 +170,19 @@ impl RelayDevice {
         let socket = match sockets.entry(flow.address) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let Ok(socket) = tickle::open(flow.address) else { return true };
-                rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, SEND_BUFFER_BYTES).ok();
+                let Ok(socket) = tickle::open(flow.address) else {
+                    return true;
+                };
+                rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, SEND_BUFFER_BYTES)
+                    .ok();
                 new.insert(socket)
             }
         };
         self.tracker.lock().track(flow);
-        let sent = socket.send_to(packet, &SockAddr::from(SocketAddr::new(flow.tuple.client, 0)));
+        let sent = socket.send_to(
+            packet,
+            &SockAddr::from(SocketAddr::new(flow.tuple.client, 0)),
+        );
         !sent.is_err_and(|error| is_errno(&error, Errno::PERM))
     }
 }
@@ -158,12 +190,16 @@ impl RelayDevice {
 /// Makes the kernel send a window probe now, which the client's kernel must acknowledge. Returns false if it sends none,
 /// as on a half-closed connection. No other thread may use the socket meanwhile.
 pub fn probe_client(socket: BorrowedFd<'_>) -> bool {
-    let is_established = poll(&mut [PollFd::new(&socket, PollFlags::RDHUP)], Some(&Timespec::default()))
-        == Ok(0)
+    let is_established = poll(
+        &mut [PollFd::new(&socket, PollFlags::RDHUP)],
+        Some(&Timespec::default()),
+    ) == Ok(0)
         && rustix::net::send(socket, &[], SendFlags::NOSIGNAL | SendFlags::DONTWAIT).is_ok();
     // Leaving the repair mode sends the probe. It also clears the option that lets the next listener bind the port.
     is_established
-        && [1, 0].iter().all(|is_on| setsockopt(&socket, TcpRepair, is_on).is_ok())
+        && [1, 0]
+            .iter()
+            .all(|is_on| setsockopt(&socket, TcpRepair, is_on).is_ok())
         && SockRef::from(&socket).set_reuse_address(true).is_ok()
 }
 
@@ -172,9 +208,16 @@ pub fn relay_obstacle() -> Option<String> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     if kernel_version(&release).is_some_and(|version| version < KERNEL_MIN) {
         let (major, minor) = KERNEL_MIN;
-        return Some(format!("Linux {} is too old; upgrade to {major}.{minor} or later", release.trim()));
+        return Some(format!(
+            "Linux {} is too old; upgrade to {major}.{minor} or later",
+            release.trim()
+        ));
     }
-    let error = File::options().read(true).write(true).open(TUN_FILE).err()?;
+    let error = File::options()
+        .read(true)
+        .write(true)
+        .open(TUN_FILE)
+        .err()?;
     Some(format!(
         "{TUN_FILE}: {error}; load the module `tun`, and let the node's user, unit and container open it"
     ))

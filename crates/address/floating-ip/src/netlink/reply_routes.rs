@@ -8,8 +8,9 @@ use super::inspect::client_path::DISTANT_CLIENTS;
 use super::inspect::route_lookup::{kernel_route, list_routes, list_rules};
 use super::kernel::route_message::Link;
 use super::kernel::routing_message::{
-    FRA_PRIORITY, FRA_SRC, FRA_TABLE, NextHop, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_TABLE, RTM_DELROUTE,
-    RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
+    FRA_PRIORITY, FRA_SRC, FRA_TABLE, NextHop, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_TABLE,
+    RTM_DELROUTE, RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family,
+    host_prefix,
 };
 use super::kernel::socket::NetlinkSocket;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
@@ -42,9 +43,13 @@ pub struct ReplyRoute {
 impl ReplyRoute {
     /// The number follows from the routes, so addresses of one network share a table, and every process finds it.
     fn table(&self) -> u32 {
-        let prefix = self.prefix.map(|prefix| prefix.to_string()).unwrap_or_default();
+        let prefix = self
+            .prefix
+            .map(|prefix| prefix.to_string())
+            .unwrap_or_default();
         FIRST_TABLE
-            + crc32c::crc32c(format!("{} {prefix} {}", self.interface, self.gateway).as_bytes()) % FIRST_TABLE
+            + crc32c::crc32c(format!("{} {prefix} {}", self.interface, self.gateway).as_bytes())
+                % FIRST_TABLE
     }
 }
 
@@ -58,13 +63,21 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
         let own = rules.filter(|rule| rule.priority == RULE_PRIORITY && rule.table >= FIRST_TABLE);
         found.extend(own.filter_map(|rule| Some((rule.source.base?, rule.table))));
     }
-    let rules: Vec<_> = wanted.iter().map(|route| (route.address, route.table())).collect();
+    let rules: Vec<_> = wanted
+        .iter()
+        .map(|route| (route.address, route.table()))
+        .collect();
     let tables: BTreeMap<_, _> = rules.iter().map(|(_, table)| *table).zip(wanted).collect();
     let mut result = Ok(());
     for (table, route) in &tables {
         let filled = fill_table(&mut socket, *table, route).map_err(|error| {
-            let ReplyRoute { interface, gateway, .. } = route;
-            io::Error::new(error.kind(), format!("the route through {gateway} on `{interface}`: {error}"))
+            let ReplyRoute {
+                interface, gateway, ..
+            } = route;
+            io::Error::new(
+                error.kind(),
+                format!("the route through {gateway} on `{interface}`: {error}"),
+            )
         });
         result = result.and(filled);
     }
@@ -89,15 +102,26 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
 
 fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io::Result<()> {
     let address_family = family(wanted.address);
-    let interface = read_link(socket, Link::named(wanted.interface.as_str()))?.header.index;
+    let interface = read_link(socket, Link::named(wanted.interface.as_str()))?
+        .header
+        .index;
     let found = list_routes(socket, address_family, table)?;
-    let direct =
-        wanted.prefix.map(|prefix| (Selector { base: Some(prefix.base()), length: prefix.length() }, None));
-    for (destination, gateway) in direct.into_iter().chain([(Selector::default(), Some(wanted.gateway))]) {
-        if found
-            .iter()
-            .any(|route| route.destination == destination && route.hops == [NextHop { interface, gateway }])
-        {
+    let direct = wanted.prefix.map(|prefix| {
+        (
+            Selector {
+                base: Some(prefix.base()),
+                length: prefix.length(),
+            },
+            None,
+        )
+    });
+    for (destination, gateway) in direct
+        .into_iter()
+        .chain([(Selector::default(), Some(wanted.gateway))])
+    {
+        if found.iter().any(|route| {
+            route.destination == destination && route.hops == [NextHop { interface, gateway }]
+        }) {
             continue;
         }
         // The host need not have an address in the gateway's network.
@@ -106,20 +130,40 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
             None => (RouteScope::Link, RouteFlags::empty()),
         };
         let (protocol, kind) = (RouteProtocol::Static, RouteType::Unicast);
-        let header = RouteHeader { address_family, protocol, scope, kind, flags, ..RouteHeader::default() };
-        let request = route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, interface);
+        let header = RouteHeader {
+            address_family,
+            protocol,
+            scope,
+            kind,
+            flags,
+            ..RouteHeader::default()
+        };
         let request =
-            gateway.into_iter().fold(request, |request, gateway| request.with_address(RTA_GATEWAY, gateway));
+            route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, interface);
+        let request = gateway.into_iter().fold(request, |request, gateway| {
+            request.with_address(RTA_GATEWAY, gateway)
+        });
         socket.change(request, NLM_F_CREATE | NLM_F_REPLACE)?;
     }
     // A route of the type `throw` leaves its destinations to the main table.
     let (protocol, kind) = (RouteProtocol::Static, RouteType::Throw);
-    let header = RouteHeader { address_family, protocol, kind, ..RouteHeader::default() };
-    let thrown: Vec<_> =
-        found.iter().filter(|route| route.kind == kind).map(|route| route.destination).collect();
+    let header = RouteHeader {
+        address_family,
+        protocol,
+        kind,
+        ..RouteHeader::default()
+    };
+    let thrown: Vec<_> = found
+        .iter()
+        .filter(|route| route.kind == kind)
+        .map(|route| route.destination)
+        .collect();
     let inner = inner_networks(socket, wanted, interface)?;
     for network in inner.iter().filter(|network| !thrown.contains(network)) {
-        socket.change(route(RTM_NEWROUTE, header.clone(), table, *network), NLM_F_CREATE | NLM_F_REPLACE)?;
+        socket.change(
+            route(RTM_NEWROUTE, header.clone(), table, *network),
+            NLM_F_CREATE | NLM_F_REPLACE,
+        )?;
     }
     for network in thrown.iter().filter(|network| !inner.contains(network)) {
         socket.change(route(RTM_DELROUTE, header.clone(), table, *network), 0)?;
@@ -134,9 +178,17 @@ fn inner_networks(
     wanted: &ReplyRoute,
     interface: u32,
 ) -> io::Result<Vec<Selector>> {
-    let default = kernel_route(socket, None, DISTANT_CLIENTS[usize::from(wanted.address.is_ipv6())])?;
-    let outer: Vec<_> =
-        default.iter().flat_map(|it| &it.hops).map(|hop| hop.interface).chain([interface]).collect();
+    let default = kernel_route(
+        socket,
+        None,
+        DISTANT_CLIENTS[usize::from(wanted.address.is_ipv6())],
+    )?;
+    let outer: Vec<_> = default
+        .iter()
+        .flat_map(|it| &it.hops)
+        .map(|hop| hop.interface)
+        .chain([interface])
+        .collect();
     let mut own = list_addresses(socket, family(wanted.address))?;
     own.retain(|own| {
         let is_private = match own.address {
@@ -144,32 +196,59 @@ fn inner_networks(
             IpAddr::V6(address) => address.is_unique_local(),
         };
         let is_alone = own.network == Selector::network(own.address, host_prefix(own.address));
-        let overlaps =
-            own.network.contains(wanted.gateway) || wanted.prefix.is_some_and(|it| it.contains(own.address));
+        let overlaps = own.network.contains(wanted.gateway)
+            || wanted.prefix.is_some_and(|it| it.contains(own.address));
         is_private && !is_alone && !overlaps && !outer.contains(&own.interface)
     });
     Ok(own.into_iter().map(|own| own.network).collect())
 }
 
-fn empty_table(socket: &mut NetlinkSocket, address_family: AddressFamily, table: u32) -> io::Result<()> {
-    let header = RouteHeader { address_family, scope: RouteScope::NoWhere, ..RouteHeader::default() };
+fn empty_table(
+    socket: &mut NetlinkSocket,
+    address_family: AddressFamily,
+    table: u32,
+) -> io::Result<()> {
+    let header = RouteHeader {
+        address_family,
+        scope: RouteScope::NoWhere,
+        ..RouteHeader::default()
+    };
     let found = list_routes(socket, address_family, table)?;
-    found
-        .iter()
-        .try_for_each(|found| socket.change(route(RTM_DELROUTE, header.clone(), table, found.destination), 0))
+    found.iter().try_for_each(|found| {
+        socket.change(
+            route(RTM_DELROUTE, header.clone(), table, found.destination),
+            0,
+        )
+    })
 }
 
-pub(super) fn route(kind: u16, header: RouteHeader, table: u32, destination: Selector) -> RawMessage {
-    let header = RouteHeader { destination_prefix_length: destination.length, ..header };
+pub(super) fn route(
+    kind: u16,
+    header: RouteHeader,
+    table: u32,
+    destination: Selector,
+) -> RawMessage {
+    let header = RouteHeader {
+        destination_prefix_length: destination.length,
+        ..header
+    };
     let message = RawMessage::new(kind, &header).with_number(RTA_TABLE, table);
-    destination.base.into_iter().fold(message, |message, base| message.with_address(RTA_DST, base))
+    destination
+        .base
+        .into_iter()
+        .fold(message, |message, base| message.with_address(RTA_DST, base))
 }
 
 fn rule(kind: u16, source: IpAddr, table: u32) -> RawMessage {
     let (src_len, action) = (host_prefix(source), RuleAction::ToTable);
     RawMessage::own_rule(
         kind,
-        &RuleHeader { family: family(source), src_len, action, ..RuleHeader::default() },
+        &RuleHeader {
+            family: family(source),
+            src_len,
+            action,
+            ..RuleHeader::default()
+        },
     )
     .with_address(FRA_SRC, source)
     .with_number(FRA_PRIORITY, RULE_PRIORITY)

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use twinsite_floating_ip::{
-    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, TableSharing, boot_now,
-    install_rules,
+    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, TableSharing,
+    boot_now, install_rules,
 };
 use twinsite_model::Token;
 
@@ -42,17 +42,35 @@ impl HolderProcess {
     }
 
     /// Starts a holder with only some layers of the dead-man switch.
-    pub(crate) fn with_layers(hosts: &Hosts, host: &str, address: IpAddr, layers: &[Layer]) -> Self {
+    pub(crate) fn with_layers(
+        hosts: &Hosts,
+        host: &str,
+        address: IpAddr,
+        layers: &[Layer],
+    ) -> Self {
         let test = thread::current().name().unwrap().to_owned();
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &hosts.namespace(host)]);
-        command.arg(std::env::current_exe().unwrap()).args(["--exact", &test, "--nocapture"]);
-        let layers = layers.iter().map(|layer| format!("{layer:?}")).collect::<Vec<_>>().join(",");
-        command.env(ROLE, format!("{host} {address} {layers}")).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .arg(std::env::current_exe().unwrap())
+            .args(["--exact", &test, "--nocapture"]);
+        let layers = layers
+            .iter()
+            .map(|layer| format!("{layer:?}"))
+            .collect::<Vec<_>>()
+            .join(",");
+        command
+            .env(ROLE, format!("{host} {address} {layers}"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let orders = child.stdin.take();
         let answers = BufReader::new(child.stdout.take().unwrap());
-        let mut holder = Self { child, orders, answers };
+        let mut holder = Self {
+            child,
+            orders,
+            answers,
+        };
         holder.answer();
         holder
     }
@@ -60,7 +78,10 @@ impl HolderProcess {
     fn answer(&mut self) -> String {
         loop {
             let mut line = String::new();
-            assert!(self.answers.read_line(&mut line).unwrap() > 0, "the holder has ended");
+            assert!(
+                self.answers.read_line(&mut line).unwrap() > 0,
+                "the holder has ended"
+            );
             if let Some((_, word)) = line.trim().split_once(WORD) {
                 return word.to_owned();
             }
@@ -115,7 +136,10 @@ impl HolderProcess {
     /// Returns the clients of the idle connections.
     pub(crate) fn clients(&mut self) -> Vec<SocketAddr> {
         writeln!(self.orders.as_mut().unwrap(), "clients").unwrap();
-        self.answer().split_whitespace().map(|client| client.parse().unwrap()).collect()
+        self.answer()
+            .split_whitespace()
+            .map(|client| client.parse().unwrap())
+            .collect()
     }
 
     /// Returns the conflicting host, if any.
@@ -165,24 +189,41 @@ impl Drop for HolderProcess {
 
 /// Runs the holder to completion if this process was started as one, and returns whether it was.
 pub(crate) fn run_if_child() -> bool {
-    let Ok(role) = std::env::var(ROLE) else { return false };
-    let [host, address, layers] = role.split(' ').collect::<Vec<_>>()[..] else { panic!("{role}") };
-    let layers = layers.split(',').map(|layer| *ALL.iter().find(|one| format!("{one:?}") == layer).unwrap());
-    run_holder(host.to_owned(), address.parse().unwrap(), &layers.collect::<Vec<_>>());
+    let Ok(role) = std::env::var(ROLE) else {
+        return false;
+    };
+    let [host, address, layers] = role.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("{role}")
+    };
+    let layers = layers
+        .split(',')
+        .map(|layer| *ALL.iter().find(|one| format!("{one:?}") == layer).unwrap());
+    run_holder(
+        host.to_owned(),
+        address.parse().unwrap(),
+        &layers.collect::<Vec<_>>(),
+    );
     true
 }
 
 fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
     // The threads inherit the priority, so that a busy machine delays no renewal.
     twinsite_scheduling::raise_thread_priority();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let guard = runtime.enter();
     let open = IdleConnections::default();
     let accepted = {
         let open = Arc::clone(&open);
         move |lease| {
-            Arc::new(Service { host: host.clone(), open: Arc::clone(&open), lease })
-                as Arc<dyn ConnectionAcceptor>
+            Arc::new(Service {
+                host: host.clone(),
+                open: Arc::clone(&open),
+                lease,
+            }) as Arc<dyn ConnectionAcceptor>
         }
     };
     let orphans = StaleConnections::default();
@@ -193,12 +234,22 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
     if SHARED.contains(&address) {
         for number in 0..10 {
             let other = format!("other-{number}").parse().unwrap();
-            install_rules(&other, [192, 0, 2, number].into(), &eth0(), TableSharing::Allowed).unwrap();
+            install_rules(
+                &other,
+                [192, 0, 2, number].into(),
+                &eth0(),
+                TableSharing::Allowed,
+            )
+            .unwrap();
         }
     }
     let netlink = Netlink::new(&name(), address, &eth0(), &[PORT], accepted, earlier);
     #[allow(clippy::disallowed_methods, reason = "this is the test that it is for")]
-    let netlink = Arc::new(if *layers == ALL { netlink } else { netlink.with_layers_only(layers) });
+    let netlink = Arc::new(if *layers == ALL {
+        netlink
+    } else {
+        netlink.with_layers_only(layers)
+    });
     drop(guard);
     let mut renewing: Option<JoinHandle<()>> = None;
     println!("{WORD}ready");
@@ -217,14 +268,23 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
             }
             ["once", epoch, millis] => {
                 let lease = Duration::from_millis(millis.parse().unwrap());
-                hold(&runtime, &netlink, Token::new(1, epoch.parse().unwrap()), lease);
+                hold(
+                    &runtime,
+                    &netlink,
+                    Token::new(1, epoch.parse().unwrap()),
+                    lease,
+                );
             }
             ["orphan", client] => {
-                orphans.lock().push(ConnectionTuple::new(client.parse().unwrap(), PORT));
+                orphans
+                    .lock()
+                    .push(ConnectionTuple::new(client.parse().unwrap(), PORT));
             }
             ["reset"] => {
                 for stream in open.lock().drain(..) {
-                    Socket::from(stream).set_linger(Some(Duration::ZERO)).unwrap();
+                    Socket::from(stream)
+                        .set_linger(Some(Duration::ZERO))
+                        .unwrap();
                 }
             }
             ["say"] => {
@@ -234,12 +294,18 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
             }
             ["conflict"] => {
                 let foreign_host = netlink.observe().foreign_host;
-                println!("{WORD}{}", foreign_host.map_or_else(|| "nobody".to_owned(), |one| one.to_string()));
+                println!(
+                    "{WORD}{}",
+                    foreign_host.map_or_else(|| "nobody".to_owned(), |one| one.to_string())
+                );
                 continue;
             }
             ["clients"] => {
                 let open = open.lock();
-                let clients: Vec<_> = open.iter().map(|one| one.peer_addr().unwrap().to_string()).collect();
+                let clients: Vec<_> = open
+                    .iter()
+                    .map(|one| one.peer_addr().unwrap().to_string())
+                    .collect();
                 println!("{WORD}{}", clients.join(" "));
                 continue;
             }
@@ -295,7 +361,11 @@ struct Service {
 
 impl ConnectionAcceptor for Service {
     fn accept(&self, mut stream: TcpStream, _: SocketAddr, _: SocketAddr) {
-        let (host, open, lease) = (self.host.clone(), Arc::clone(&self.open), self.lease.clone());
+        let (host, open, lease) = (
+            self.host.clone(),
+            Arc::clone(&self.open),
+            self.lease.clone(),
+        );
         thread::spawn(move || {
             stream.set_nonblocking(false).ok();
             let mut request = [0];

@@ -45,8 +45,12 @@ impl Hosts {
         }
         // Interface and namespace names are short, and parallel runs must not collide.
         let digest = crc32c::crc32c(format!("{test} {}", std::process::id()).as_bytes());
-        let hosts = Self { prefix: format!("tw{digest:08x}") };
-        hosts.make().map_err(|error| format!("network namespaces cannot be made here: {error}"))?;
+        let hosts = Self {
+            prefix: format!("tw{digest:08x}"),
+        };
+        hosts
+            .make()
+            .map_err(|error| format!("network namespaces cannot be made here: {error}"))?;
         Ok(hosts)
     }
 
@@ -55,7 +59,10 @@ impl Hosts {
         run(&format!("ip netns add {client}"))?;
         let inside = |host: &str, command: &str| run(&format!("ip netns exec {host} {command}"));
         inside(&client, "ip link set lo up")?;
-        inside(&client, "ip link add br0 address 02:00:00:00:77:01 type bridge forward_delay 0")?;
+        inside(
+            &client,
+            "ip link add br0 address 02:00:00:00:77:01 type bridge forward_delay 0",
+        )?;
         inside(&client, "ip link set br0 up")?;
         inside(&client, "ip address add 10.77.0.1/24 dev br0")?;
         inside(&client, "ip address add fd77::1/64 dev br0 nodad")?;
@@ -73,11 +80,20 @@ impl Hosts {
         let (namespace, client) = (self.namespace(host), self.namespace("client"));
         let inside = |host: &str, command: &str| run(&format!("ip netns exec {host} {command}"));
         let last = if host == "a" { 2 } else { 3 };
-        inside(&namespace, &format!("ip link add eth0 type veth peer name port-{host} netns {client}"))?;
+        inside(
+            &namespace,
+            &format!("ip link add eth0 type veth peer name port-{host} netns {client}"),
+        )?;
         inside(&client, &format!("ip link set port-{host} master br0 up"))?;
         inside(&namespace, "ip link set eth0 up")?;
-        inside(&namespace, &format!("ip address add 10.77.0.{last}/24 dev eth0"))?;
-        inside(&namespace, &format!("ip address add fd77::{last}/64 dev eth0 nodad"))?;
+        inside(
+            &namespace,
+            &format!("ip address add 10.77.0.{last}/24 dev eth0"),
+        )?;
+        inside(
+            &namespace,
+            &format!("ip address add fd77::{last}/64 dev eth0 nodad"),
+        )?;
         Ok(())
     }
 
@@ -93,7 +109,10 @@ impl Hosts {
     /// Makes the client keep each hardware address, so that only an announcement can change it.
     pub(crate) fn keep_neighbours(&self) {
         for family in ["ipv4", "ipv6"] {
-            self.at("client", &format!("sysctl -qw net.{family}.neigh.br0.delay_first_probe_time=3600"));
+            self.at(
+                "client",
+                &format!("sysctl -qw net.{family}.neigh.br0.delay_first_probe_time=3600"),
+            );
         }
     }
 
@@ -110,7 +129,9 @@ impl Hosts {
         run(&format!("ip netns add {home}"))?;
         let at_home = |command: &str| run(&format!("ip netns exec {home} {command}"));
         let at_router = |command: &str| run(&format!("ip netns exec {router} {command}"));
-        at_home(&format!("ip link add eth0 type veth peer name home netns {router}"))?;
+        at_home(&format!(
+            "ip link add eth0 type veth peer name home netns {router}"
+        ))?;
         at_home("ip link set eth0 up")?;
         at_home("ip address add 192.168.77.2/24 dev eth0")?;
         at_router("ip link set home up")?;
@@ -197,7 +218,8 @@ impl Hosts {
     /// Returns the host that serves a new client now.
     pub(crate) fn served(&self, address: IpAddr) -> Option<String> {
         self.inside("client", move || {
-            let mut stream = TcpStream::connect_timeout(&SocketAddr::new(address, PORT), LOOK).ok()?;
+            let mut stream =
+                TcpStream::connect_timeout(&SocketAddr::new(address, PORT), LOOK).ok()?;
             stream.set_read_timeout(Some(LOOK)).unwrap();
             stream.write_all(b"w").ok()?;
             let mut host = String::new();
@@ -236,10 +258,16 @@ pub(crate) fn enter(namespace: &str) {
 fn run(command: &str) -> Result<String, String> {
     let mut words = command.split_whitespace();
     let program = words.next().unwrap();
-    let output = Command::new(program).args(words).output().map_err(|error| format!("{command}: {error}"))?;
+    let output = Command::new(program)
+        .args(words)
+        .output()
+        .map_err(|error| format!("{command}: {error}"))?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
-        Err(format!("{command}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+        Err(format!(
+            "{command}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        ))
     }
 }

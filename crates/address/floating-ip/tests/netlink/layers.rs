@@ -16,7 +16,10 @@ use twinsite_test_support::{is_strict, skip};
 const WAN: Timing = Timing::of(Profile::Wan);
 /// Longest time that an address may outlive a freeze without the packet filter. With `wan`, the leader's wait ends
 /// no sooner, because it began with the last renewal.
-const ADDRESS_OUTLIVES: Duration = WAN.lease.saturating_add(WAN.slack).saturating_sub(WAN.renew);
+const ADDRESS_OUTLIVES: Duration = WAN
+    .lease
+    .saturating_add(WAN.slack)
+    .saturating_sub(WAN.renew);
 /// Time within which the holder's open sockets would resolve their peer or retransmit.
 const AFTERWARDS: Duration = Duration::from_millis(500);
 
@@ -26,8 +29,10 @@ pub(crate) fn run_concurrently<T: Copy + Debug + Sync>(
     kinds: &[T],
     work: impl Fn(&Hosts, T) + Sync,
 ) {
-    let hosts: Result<Vec<_>, _> =
-        kinds.iter().map(|kind| Hosts::for_test(&format!("{test} {kind:?}"))).collect();
+    let hosts: Result<Vec<_>, _> = kinds
+        .iter()
+        .map(|kind| Hosts::for_test(&format!("{test} {kind:?}")))
+        .collect();
     let hosts = match hosts {
         Ok(hosts) => hosts,
         Err(why) => return skip(&why),
@@ -49,7 +54,13 @@ struct FrozenHolder {
 }
 
 impl FrozenHolder {
-    fn new(hosts: &Hosts, watch: &Watch, mut holder: HolderProcess, address: IpAddr, epoch: u64) -> Self {
+    fn new(
+        hosts: &Hosts,
+        watch: &Watch,
+        mut holder: HolderProcess,
+        address: IpAddr,
+        epoch: u64,
+    ) -> Self {
         holder.hold_with(epoch, LEASE);
         Self::freeze(hosts, watch, holder, address)
     }
@@ -57,19 +68,32 @@ impl FrozenHolder {
     fn freeze(hosts: &Hosts, watch: &Watch, holder: HolderProcess, address: IpAddr) -> Self {
         watch.forget();
         let unblocked_at = Instant::now();
-        watch.wait("it answers", hosts, |watch| watch.seen_after(FrameKind::Answer, unblocked_at) > 0);
+        watch.wait("it answers", hosts, |watch| {
+            watch.seen_after(FrameKind::Answer, unblocked_at) > 0
+        });
         let client = hosts.connect(address);
         let signalled = Instant::now();
         holder.freeze();
         // On a busy machine, the holder may still renew before the signal takes effect.
-        let at = if is_strict() { signalled } else { Instant::now() };
-        Self { holder, _client: client, at }
+        let at = if is_strict() {
+            signalled
+        } else {
+            Instant::now()
+        };
+        Self {
+            holder,
+            _client: client,
+            at,
+        }
     }
 
     /// Returns how long the host kept sending from the address. Observes for `limit` and a little longer.
     fn kept_sending_for(&self, watch: &Watch, limit: Duration) -> Duration {
         sleep((limit + AFTERWARDS).saturating_sub(self.at.elapsed()));
-        watch.last(FrameKind::Anything).unwrap().saturating_duration_since(self.at)
+        watch
+            .last(FrameKind::Anything)
+            .unwrap()
+            .saturating_duration_since(self.at)
     }
 
     /// Resumes the holder after its lease has expired, and checks that it sends no frames.
@@ -78,7 +102,11 @@ impl FrozenHolder {
         let thawed = Instant::now();
         self.holder.thaw();
         sleep(Duration::from_millis(100));
-        assert_eq!(watch.seen_after(FrameKind::Anything, thawed), 0, "after its lease");
+        assert_eq!(
+            watch.seen_after(FrameKind::Anything, thawed),
+            0,
+            "after its lease"
+        );
         self.holder
     }
 }
@@ -89,18 +117,26 @@ fn the_kernel_blocks_a_frozen_holder() {
     if holder::run_if_child() {
         return;
     }
-    run_concurrently("the_kernel_blocks_a_frozen_holder", &ALL_KINDS, |hosts, address| {
-        let watch = Watch::start(hosts, address);
-        let mut holder = HolderProcess::start(hosts, "a", address);
-        let limit = UNBLOCK_WINDOW_MAX + GRANULARITY;
-        let mut times = Times::new(format!("{address}: spoke after its holder was frozen"), limit);
-        for round in 0..count("TWINSITE_FREEZES", 2) {
-            let frozen = FrozenHolder::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
-            times.note(frozen.kept_sending_for(&watch, limit));
-            holder = frozen.thaw(&watch);
-            holder.release();
-        }
-    });
+    run_concurrently(
+        "the_kernel_blocks_a_frozen_holder",
+        &ALL_KINDS,
+        |hosts, address| {
+            let watch = Watch::start(hosts, address);
+            let mut holder = HolderProcess::start(hosts, "a", address);
+            let limit = UNBLOCK_WINDOW_MAX + GRANULARITY;
+            let mut times = Times::new(
+                format!("{address}: spoke after its holder was frozen"),
+                limit,
+            );
+            for round in 0..count("TWINSITE_FREEZES", 2) {
+                let frozen =
+                    FrozenHolder::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
+                times.note(frozen.kept_sending_for(&watch, limit));
+                holder = frozen.thaw(&watch);
+                holder.release();
+            }
+        },
+    );
 }
 
 /// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it before the wait.
@@ -109,20 +145,25 @@ fn a_frozen_holder_is_fenced_even_without_its_rules() {
     if holder::run_if_child() {
         return;
     }
-    run_concurrently("a_frozen_holder_is_fenced_even_without_its_rules", &[V4, V6], |hosts, address| {
-        let watch = Watch::start(hosts, address);
-        let mut holder = HolderProcess::start(hosts, "a", address);
-        let what = format!("{address}: spoke after its holder was frozen and its rules were flushed");
-        let mut times = Times::new(what, ADDRESS_OUTLIVES);
-        for round in 0..count("TWINSITE_FREEZES", 1) {
-            holder.hold_with(2 * round as u64 + 1, WAN.lease);
-            let frozen = FrozenHolder::freeze(hosts, &watch, holder, address);
-            hosts.at("a", "nft flush ruleset");
-            times.note(frozen.kept_sending_for(&watch, ADDRESS_OUTLIVES));
-            holder = frozen.thaw(&watch);
-            holder.release();
-        }
-    });
+    run_concurrently(
+        "a_frozen_holder_is_fenced_even_without_its_rules",
+        &[V4, V6],
+        |hosts, address| {
+            let watch = Watch::start(hosts, address);
+            let mut holder = HolderProcess::start(hosts, "a", address);
+            let what =
+                format!("{address}: spoke after its holder was frozen and its rules were flushed");
+            let mut times = Times::new(what, ADDRESS_OUTLIVES);
+            for round in 0..count("TWINSITE_FREEZES", 1) {
+                holder.hold_with(2 * round as u64 + 1, WAN.lease);
+                let frozen = FrozenHolder::freeze(hosts, &watch, holder, address);
+                hosts.at("a", "nft flush ruleset");
+                times.note(frozen.kept_sending_for(&watch, ADDRESS_OUTLIVES));
+                holder = frozen.thaw(&watch);
+                holder.release();
+            }
+        },
+    );
 }
 
 /// Each layer alone blocks the address within its granularity.
@@ -131,23 +172,33 @@ fn each_layer_alone_ends_a_frozen_holder() {
     if holder::run_if_child() {
         return;
     }
-    let limits = [UNBLOCK_WINDOW_MAX + GRANULARITY, LEASE + GRANULARITY, ADDRESS_OUTLIVES];
+    let limits = [
+        UNBLOCK_WINDOW_MAX + GRANULARITY,
+        LEASE + GRANULARITY,
+        ADDRESS_OUTLIVES,
+    ];
     let layers = ALL.into_iter().zip(limits);
-    let kinds: Vec<_> = layers.flat_map(|layer| ALL_KINDS.map(|address| (address, layer))).collect();
-    run_concurrently("each_layer_alone_ends_a_frozen_holder", &kinds, |hosts, (address, (layer, limit))| {
-        let watch = Watch::start(hosts, address);
-        let what = format!("{address}: spoke after its holder was frozen, {layer:?} alone");
-        let mut times = Times::new(what, limit);
-        for epoch in 1..=count("TWINSITE_FREEZES", 1) as u64 {
-            let holder = HolderProcess::with_layers(hosts, "a", address, &[layer]);
-            let frozen = FrozenHolder::new(hosts, &watch, holder, address, epoch);
-            times.note(frozen.kept_sending_for(&watch, limit));
-            // Only the deadline covers a freeze between the check of the lease and the write to the kernel.
-            if layer == Layer::Deadline {
-                frozen.thaw(&watch).release();
+    let kinds: Vec<_> = layers
+        .flat_map(|layer| ALL_KINDS.map(|address| (address, layer)))
+        .collect();
+    run_concurrently(
+        "each_layer_alone_ends_a_frozen_holder",
+        &kinds,
+        |hosts, (address, (layer, limit))| {
+            let watch = Watch::start(hosts, address);
+            let what = format!("{address}: spoke after its holder was frozen, {layer:?} alone");
+            let mut times = Times::new(what, limit);
+            for epoch in 1..=count("TWINSITE_FREEZES", 1) as u64 {
+                let holder = HolderProcess::with_layers(hosts, "a", address, &[layer]);
+                let frozen = FrozenHolder::new(hosts, &watch, holder, address, epoch);
+                times.note(frozen.kept_sending_for(&watch, limit));
+                // Only the deadline covers a freeze between the check of the lease and the write to the kernel.
+                if layer == Layer::Deadline {
+                    frozen.thaw(&watch).release();
+                }
             }
-        }
-    });
+        },
+    );
 }
 
 /// Without the element's timeout, the address answers until the lease expires. The other layers are no faster.
@@ -159,7 +210,8 @@ fn without_its_element_a_frozen_holder_answers_until_its_lease_ends() {
     let test = "without_its_element_a_frozen_holder_answers_until_its_lease_ends";
     run_concurrently(test, &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);
-        let mut holder = HolderProcess::with_layers(hosts, "a", address, &[Layer::Deadline, Layer::Lifetime]);
+        let mut holder =
+            HolderProcess::with_layers(hosts, "a", address, &[Layer::Deadline, Layer::Lifetime]);
         holder.hold_with(1, WAN.lease);
         let frozen = FrozenHolder::freeze(hosts, &watch, holder, address);
         let spoke = frozen.kept_sending_for(&watch, WAN.lease + GRANULARITY);
@@ -178,7 +230,8 @@ fn without_the_lifetime_a_flush_leaves_a_frozen_holder_answering() {
     let test = "without_the_lifetime_a_flush_leaves_a_frozen_holder_answering";
     run_concurrently(test, &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);
-        let holder = HolderProcess::with_layers(hosts, "a", address, &[Layer::Element, Layer::Deadline]);
+        let holder =
+            HolderProcess::with_layers(hosts, "a", address, &[Layer::Element, Layer::Deadline]);
         let frozen = FrozenHolder::new(hosts, &watch, holder, address, 1);
         hosts.at("a", "nft flush ruleset");
         watch.wait("it still answers", hosts, |watch| {

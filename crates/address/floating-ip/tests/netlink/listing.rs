@@ -24,7 +24,11 @@ impl Hosts {
         self.inside(host, || {
             let (socket, mut tables) = (Socket::new(NETLINK_NETFILTER).unwrap(), Vec::new());
             for (word, family) in FAMILIES {
-                tables.extend(table_names(&socket, family).iter().map(|name| format!("{word} {name}")));
+                tables.extend(
+                    table_names(&socket, family)
+                        .iter()
+                        .map(|name| format!("{word} {name}")),
+                );
             }
             tables.sort_unstable();
             tables
@@ -33,14 +37,24 @@ impl Hosts {
 
     /// Returns the content of the tables whose family and name begin with `prefix`.
     pub(crate) fn list(&self, host: &str, prefix: &str) -> String {
-        let tables = self.tables(host).into_iter().filter(|table| table.starts_with(prefix));
-        tables.map(|table| self.at(host, &format!("nft -s list table {table}"))).collect()
+        let tables = self
+            .tables(host)
+            .into_iter()
+            .filter(|table| table.starts_with(prefix));
+        tables
+            .map(|table| self.at(host, &format!("nft -s list table {table}")))
+            .collect()
     }
 }
 
 fn table_names(socket: &Socket, family: NetfilterProtoFamily) -> Vec<String> {
-    let all = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
-    let mut request = NetlinkMessage::from(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), all));
+    let all = NfTablesMessage::GetTable(TableMessage {
+        attributes: Vec::new(),
+    });
+    let mut request = NetlinkMessage::from(NetfilterMessage::new(
+        NetfilterHeader::new(family, 0, 0),
+        all,
+    ));
     request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
     request.finalize();
     let mut bytes = vec![0; request.buffer_len()];
@@ -61,9 +75,14 @@ fn table_names(socket: &Socket, family: NetfilterProtoFamily) -> Vec<String> {
             NetlinkPayload::Done(_) => return names,
             other => panic!("{other:?}"),
         };
-        names.extend(table.attributes.into_iter().find_map(|attribute| match attribute {
-            TableAttribute::Name(name) => Some(name),
-            _ => None,
-        }));
+        names.extend(
+            table
+                .attributes
+                .into_iter()
+                .find_map(|attribute| match attribute {
+                    TableAttribute::Name(name) => Some(name),
+                    _ => None,
+                }),
+        );
     }
 }

@@ -33,8 +33,10 @@ use twinsite_test_support::time_limit;
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100));
 /// The holder of these addresses puts their rules into shared tables.
-const SHARED: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(10, 77, 0, 101)), IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x101))];
+const SHARED: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(10, 77, 0, 101)),
+    IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x101)),
+];
 /// Both families, in own and in shared tables.
 const ALL_KINDS: [IpAddr; 4] = [V4, V6, SHARED[0], SHARED[1]];
 /// Tolerance for kernel ticks.
@@ -57,19 +59,34 @@ fn an_address_is_held_announced_and_released() {
     }
     let hosts = hosts_or_return!("an_address_is_held_announced_and_released");
     hosts.at("a", "nft add table inet others");
-    hosts.at("a", "nft add chain inet others in { type filter hook input priority 0 ; }");
+    hosts.at(
+        "a",
+        "nft add chain inet others in { type filter hook input priority 0 ; }",
+    );
     hosts.at("a", "nft add rule inet others in counter");
     let others = hosts.at("a", "nft -s list table inet others");
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
         let mut holder = HolderProcess::start(&hosts, "a", address);
         std::thread::sleep(Duration::from_millis(100));
-        assert_eq!(watch.seen(FrameKind::Anything), 0, "{address}: it is dark before it is held");
+        assert_eq!(
+            watch.seen(FrameKind::Anything),
+            0,
+            "{address}: it is dark before it is held"
+        );
         holder.hold(1);
-        watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
-        watch.wait("the address is announced", &hosts, |watch| watch.seen(FrameKind::Announcement) > 0);
+        watch.wait("it answers", &hosts, |watch| {
+            watch.seen(FrameKind::Answer) > 0
+        });
+        watch.wait("the address is announced", &hosts, |watch| {
+            watch.seen(FrameKind::Announcement) > 0
+        });
         assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
-        assert!(hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
+        assert!(
+            hosts
+                .at("a", "ip address show dev eth0")
+                .contains(&address.to_string())
+        );
         holder.release();
         let after = Instant::now();
         std::thread::sleep(Duration::from_millis(200));
@@ -78,11 +95,22 @@ fn an_address_is_held_announced_and_released() {
             0,
             "{address}: no packet follows the release"
         );
-        assert!(!hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
+        assert!(
+            !hosts
+                .at("a", "ip address show dev eth0")
+                .contains(&address.to_string())
+        );
         holder.end();
-        assert!(!hosts.at("a", "nft list ruleset").contains("elements"), "{address}: the rules stay, dark");
+        assert!(
+            !hosts.at("a", "nft list ruleset").contains("elements"),
+            "{address}: the rules stay, dark"
+        );
     }
-    assert_eq!(hosts.at("a", "nft -s list table inet others"), others, "others' rules are left alone");
+    assert_eq!(
+        hosts.at("a", "nft -s list table inet others"),
+        others,
+        "others' rules are left alone"
+    );
 }
 
 #[test]
@@ -93,8 +121,10 @@ fn clients_follow_a_takeover_immediately() {
     let hosts = hosts_or_return!("clients_follow_a_takeover_immediately");
     hosts.keep_neighbours();
     for address in [V4, V6] {
-        let (mut a, mut b) =
-            (HolderProcess::start(&hosts, "a", address), HolderProcess::start(&hosts, "b", address));
+        let (mut a, mut b) = (
+            HolderProcess::start(&hosts, "a", address),
+            HolderProcess::start(&hosts, "b", address),
+        );
         for epoch in [1, 3, 5] {
             a.hold(epoch);
             assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
@@ -123,10 +153,18 @@ fn an_expired_lease_blocks_the_address() {
         let watch = Watch::start(&hosts, address);
         let mut holder = HolderProcess::start(&hosts, "a", address);
         let until = holder.hold_once(1, holder::LEASE);
-        watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
-        std::thread::sleep(until.saturating_duration_since(Instant::now()) + Duration::from_millis(300));
+        watch.wait("it answers", &hosts, |watch| {
+            watch.seen(FrameKind::Answer) > 0
+        });
+        std::thread::sleep(
+            until.saturating_duration_since(Instant::now()) + Duration::from_millis(300),
+        );
         let last = watch.last(FrameKind::Anything).unwrap();
-        assert!(last <= until + GRANULARITY, "{address}: it spoke {:?} after its lease", last - until);
+        assert!(
+            last <= until + GRANULARITY,
+            "{address}: it spoke {:?} after its lease",
+            last - until
+        );
     }
 }
 
@@ -152,10 +190,18 @@ fn removed_rules_are_restored() {
             hosts.at("a", damage);
             let deadline = Instant::now() + SOON;
             while hosts.rules("a") != whole {
-                assert!(Instant::now() < deadline, "{address}: after `{damage}`: {}", hosts.rules("a"));
+                assert!(
+                    Instant::now() < deadline,
+                    "{address}: after `{damage}`: {}",
+                    hosts.rules("a")
+                );
                 std::thread::sleep(Duration::from_millis(10));
             }
-            assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()), "after `{damage}`");
+            assert_eq!(
+                hosts.served_within(address, SOON),
+                Some("a".to_owned()),
+                "after `{damage}`"
+            );
         }
     }
 }
@@ -171,18 +217,28 @@ fn leftovers_of_a_killed_holder_are_removed() {
         let watch = Watch::start(&hosts, address);
         let mut holder = HolderProcess::start(&hosts, "a", address);
         holder.hold(1);
-        watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
+        watch.wait("it answers", &hosts, |watch| {
+            watch.seen(FrameKind::Answer) > 0
+        });
         holder.kill();
-        hosts.inside("a", move || twinsite_floating_ip::clear(&name(), address, &eth0()).unwrap());
+        hosts.inside("a", move || {
+            twinsite_floating_ip::clear(&name(), address, &eth0()).unwrap()
+        });
         let cleared = Instant::now();
-        assert!(!hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
+        assert!(
+            !hosts
+                .at("a", "ip address show dev eth0")
+                .contains(&address.to_string())
+        );
         std::thread::sleep(UNBLOCK_WINDOW_MAX + GRANULARITY);
         assert_eq!(watch.seen_after(FrameKind::Anything, cleared), 0);
 
         // The next incarnation starts with the address blocked, regardless of the cleanup.
         let mut holder = HolderProcess::start(&hosts, "a", address);
         holder.hold(2);
-        watch.wait("it answers again", &hosts, |watch| watch.seen_after(FrameKind::Answer, cleared) > 0);
+        watch.wait("it answers again", &hosts, |watch| {
+            watch.seen_after(FrameKind::Answer, cleared) > 0
+        });
     }
 }
 
@@ -193,7 +249,9 @@ fn a_missing_prerequisite_is_reported_in_one_line() {
     }
     let hosts = hosts_or_return!("a_missing_prerequisite_is_reported_in_one_line");
     let error = hosts.inside("a", || {
-        take_over(&name(), V4, &InterfaceName::new("eth7").unwrap()).unwrap_err().to_string()
+        take_over(&name(), V4, &InterfaceName::new("eth7").unwrap())
+            .unwrap_err()
+            .to_string()
     });
     assert_eq!(
         error,
@@ -201,7 +259,9 @@ fn a_missing_prerequisite_is_reported_in_one_line() {
     );
 
     hosts.at("a", &format!("ip address add {V4}/24 dev lo"));
-    let error = hosts.inside("a", || take_over(&name(), V4, &eth0()).unwrap_err().to_string());
+    let error = hosts.inside("a", || {
+        take_over(&name(), V4, &eth0()).unwrap_err().to_string()
+    });
     assert!(error.contains("another interface of this host"), "{error}");
     hosts.at("a", &format!("ip address del {V4}/24 dev lo"));
     hosts.inside("a", || take_over(&name(), V4, &eth0()).unwrap());

@@ -59,10 +59,21 @@ impl Owner {
             let provider = |number| {
                 let service = Arc::clone(&service);
                 let accepted = move |_| Arc::clone(&service) as Arc<dyn ConnectionAcceptor>;
-                Netlink::new(&name(number), address(number), &eth0(), &[PORT], accepted, |_| Vec::new())
+                Netlink::new(
+                    &name(number),
+                    address(number),
+                    &eth0(),
+                    &[PORT],
+                    accepted,
+                    |_| Vec::new(),
+                )
             };
             let addresses = (0..count).map(provider).map(Arc::new).collect();
-            Self { runtime: Arc::clone(&runtime), addresses, service }
+            Self {
+                runtime: Arc::clone(&runtime),
+                addresses,
+                service,
+            }
         })
     }
 
@@ -77,7 +88,11 @@ impl Owner {
     }
 
     fn hold(&self, number: u8, epoch: u64) {
-        self.run(number, async move |ip| ip.hold(Token::new(1, epoch), boot_now() + LEASE).await.unwrap());
+        self.run(number, async move |ip| {
+            ip.hold(Token::new(1, epoch), boot_now() + LEASE)
+                .await
+                .unwrap()
+        });
     }
 
     fn release(&self, number: u8) {
@@ -93,7 +108,11 @@ fn unblocked(hosts: &Hosts) -> usize {
 fn wait_for_unblocked(hosts: &Hosts, count: usize) {
     let deadline = Instant::now() + SOON;
     while unblocked(hosts) != count {
-        assert!(Instant::now() < deadline, "{} addresses are unblocked, not {count}", unblocked(hosts));
+        assert!(
+            Instant::now() < deadline,
+            "{} addresses are unblocked, not {count}",
+            unblocked(hosts)
+        );
     }
 }
 
@@ -101,9 +120,13 @@ fn wait_for_unblocked(hosts: &Hosts, count: usize) {
 fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
     let hosts = hosts_or_return!("one_address_of_many_ends_alone_and_all_survive_a_flush");
     let owner = Owner::new(&hosts, 30);
-    hosts
-        .inside("a", || (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()));
-    assert_eq!(hosts.at("a", "nft list tables inet").lines().count(), 10 + 16);
+    hosts.inside("a", || {
+        (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap())
+    });
+    assert_eq!(
+        hosts.at("a", "nft list tables inet").lines().count(),
+        10 + 16
+    );
     assert_eq!(unblocked(&hosts), 0, "installed rules block");
     (0..30).for_each(|number| owner.hold(number, 1));
     owner.addresses[7].end(Token::new(1, 1));
@@ -111,7 +134,11 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
         hosts.at("a", damage);
         wait_for_unblocked(&hosts, 29);
         for number in (0..30).filter(|number| *number != 7) {
-            assert_eq!(hosts.served_within(address(number), SOON), Some("a".to_owned()), "{damage}");
+            assert_eq!(
+                hosts.served_within(address(number), SOON),
+                Some("a".to_owned()),
+                "{damage}"
+            );
         }
         assert_eq!(hosts.served(address(7)), None, "{damage}");
     }
@@ -127,8 +154,14 @@ fn an_ended_address_leaves_its_interface_before_the_release() {
     owner.addresses[0].end(Token::new(1, 1));
     // The kernel would remove it only after ten seconds.
     let deadline = Instant::now() + Duration::from_secs(8);
-    while hosts.at("a", "ip address show dev eth0").contains(&address(0).to_string()) {
-        assert!(Instant::now() < deadline, "the ended address is still on its interface");
+    while hosts
+        .at("a", "ip address show dev eth0")
+        .contains(&address(0).to_string())
+    {
+        assert!(
+            Instant::now() < deadline,
+            "the ended address is still on its interface"
+        );
     }
     hosts.at("a", "nft flush ruleset");
     assert_eq!(hosts.served(address(0)), None);
@@ -140,7 +173,9 @@ fn an_ended_address_leaves_its_interface_before_the_release() {
 fn rules_are_not_installed_for_an_address_of_the_host() {
     let hosts = hosts_or_return!("rules_are_not_installed_for_an_address_of_the_host");
     hosts.at("a", &format!("ip address add {}/24 dev eth0", address(1)));
-    hosts.inside("a", || install_rules(&name(1), address(1), &eth0(), Allowed).unwrap());
+    hosts.inside("a", || {
+        install_rules(&name(1), address(1), &eth0(), Allowed).unwrap()
+    });
     assert_eq!(hosts.at("a", "nft list tables").trim(), "");
 }
 
@@ -154,7 +189,10 @@ fn a_quick_second_hold_destroys_the_connections_of_the_first() {
     owner.release(0);
     owner.hold(0, 2);
     let error = owner.service.0.lock()[0].take_error().unwrap();
-    assert_eq!(error.map(|error| error.kind()), Some(std::io::ErrorKind::ConnectionAborted));
+    assert_eq!(
+        error.map(|error| error.kind()),
+        Some(std::io::ErrorKind::ConnectionAborted)
+    );
 }
 
 #[test]
@@ -164,18 +202,28 @@ fn the_tables_of_a_former_name_are_deleted() {
     for (table, number) in [("twinsite-left", 0), ("twinsite-kept", 1)] {
         let ip = address(number);
         hosts.at("a", &format!("nft add table inet {table}"));
-        hosts.at("a", &format!("nft add chain inet {table} in {{ type filter hook input priority 0 ; }}"));
         hosts.at(
             "a",
-            &format!("nft add rule inet {table} in ip daddr {ip} drop comment \"to the address {ip}\""),
+            &format!("nft add chain inet {table} in {{ type filter hook input priority 0 ; }}"),
+        );
+        hosts.at(
+            "a",
+            &format!(
+                "nft add rule inet {table} in ip daddr {ip} drop comment \"to the address {ip}\""
+            ),
         );
     }
-    hosts.inside("a", || install_rules(&name(9), address(0), &eth0(), Allowed).unwrap());
+    hosts.inside("a", || {
+        install_rules(&name(9), address(0), &eth0(), Allowed).unwrap()
+    });
     let owner = Owner::new(&hosts, 1);
     owner.hold(0, 1);
     assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
     let tables = hosts.tables("a");
-    let names: BTreeSet<_> = tables.iter().filter_map(|line| line.split(' ').next_back()).collect();
+    let names: BTreeSet<_> = tables
+        .iter()
+        .filter_map(|line| line.split(' ').next_back())
+        .collect();
     assert_eq!(names, ["twinsite-ip-0", "twinsite-kept"].into());
 }
 
@@ -184,15 +232,22 @@ fn the_tables_of_a_former_name_are_deleted() {
 fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
     let hosts = hosts_or_return!("damage_to_a_shared_table_is_repaired_for_all_its_addresses");
     let owner = Owner::new(&hosts, 27);
-    hosts
-        .inside("a", || (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()));
+    hosts.inside("a", || {
+        (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap())
+    });
     // The first ten only use up the places for own tables. Their rules would make `nft` slow.
     hosts.at("a", "nft flush ruleset");
     for n in [10, 26] {
-        hosts.inside("a", move || install_rules(&name(n), address(n), &eth0(), Allowed).unwrap());
+        hosts.inside("a", move || {
+            install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()
+        });
     }
     let rules = || {
-        let mut lines: Vec<_> = hosts.rules("a").lines().map(|line| line.trim().to_owned()).collect();
+        let mut lines: Vec<_> = hosts
+            .rules("a")
+            .lines()
+            .map(|line| line.trim().to_owned())
+            .collect();
         lines.retain(|line| !line.is_empty());
         lines.sort_unstable();
         lines
@@ -200,9 +255,15 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
     owner.hold(10, 1);
     assert_eq!(hosts.served_within(address(10), SOON), Some("a".to_owned()));
     hosts.at("a", &format!("ip address add {}/32 dev eth0", address(26)));
-    let reaches_neighbour =
-        || hosts.inside("a", || UdpSocket::bind((address(26), 0))?.send_to(b"?", (address(10), 9)));
-    assert!(reaches_neighbour().is_err(), "an unblocked address does not unblock its neighbour");
+    let reaches_neighbour = || {
+        hosts.inside("a", || {
+            UdpSocket::bind((address(26), 0))?.send_to(b"?", (address(10), 9))
+        })
+    };
+    assert!(
+        reaches_neighbour().is_err(),
+        "an unblocked address does not unblock its neighbour"
+    );
     owner.hold(26, 1);
     let deadline = Instant::now() + SOON;
     while let Err(error) = reaches_neighbour() {
@@ -221,7 +282,11 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
         hosts.at("a", damage);
         let deadline = Instant::now() + SOON;
         while rules() != whole {
-            assert!(Instant::now() < deadline, "after `{damage}`: {}", hosts.rules("a"));
+            assert!(
+                Instant::now() < deadline,
+                "after `{damage}`: {}",
+                hosts.rules("a")
+            );
         }
         for number in [10, 26] {
             assert_eq!(
@@ -242,7 +307,13 @@ fn tables_are_shared_only_after_that_is_allowed() {
             (0..12).for_each(|n| install_rules(&name(n), address(n), &eth0(), sharing).unwrap());
         });
     };
-    let count = |prefix| hosts.tables("a").iter().filter(|table| table.starts_with(prefix)).count();
+    let count = |prefix| {
+        hosts
+            .tables("a")
+            .iter()
+            .filter(|table| table.starts_with(prefix))
+            .count()
+    };
     let owner = Owner::new(&hosts, 13);
     install(Forbidden);
     owner.hold(10, 1);
@@ -259,20 +330,34 @@ fn an_address_changes_between_own_and_shared_tables() {
         return;
     }
     let hosts = hosts_or_return!("an_address_changes_between_own_and_shared_tables");
-    let (ip, entries) = (SHARED[0], || hosts.rules("a").matches("to the address 10.77.0.101").count());
+    let (ip, entries) = (SHARED[0], || {
+        hosts
+            .rules("a")
+            .matches("to the address 10.77.0.101")
+            .count()
+    });
     // The second start finds the rules of the first.
     for epoch in 1..=2 {
         let mut holder = HolderProcess::start(&hosts, "a", ip);
         holder.hold(epoch);
-        assert_eq!((hosts.served_within(ip, SOON), entries()), (Some("a".to_owned()), 1));
+        assert_eq!(
+            (hosts.served_within(ip, SOON), entries()),
+            (Some("a".to_owned()), 1)
+        );
         holder.kill();
     }
     let owner = Owner::new(&hosts, 2);
     owner.hold(1, 3);
-    assert_eq!((hosts.served_within(ip, SOON), entries()), (Some("a".to_owned()), 1));
+    assert_eq!(
+        (hosts.served_within(ip, SOON), entries()),
+        (Some("a".to_owned()), 1)
+    );
     owner.release(1);
     let mut holder = HolderProcess::start(&hosts, "a", ip);
     holder.hold(4);
-    assert_eq!((hosts.served_within(ip, SOON), entries()), (Some("a".to_owned()), 1));
+    assert_eq!(
+        (hosts.served_within(ip, SOON), entries()),
+        (Some("a".to_owned()), 1)
+    );
     assert!(!hosts.tables("a").concat().contains("twinsite-ip-1"));
 }

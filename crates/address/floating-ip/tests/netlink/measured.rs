@@ -6,7 +6,10 @@ use std::time::Duration;
 
 /// Number of repetitions: the environment variable's value, or `sample`.
 pub(crate) fn count(variable: &str, sample: usize) -> usize {
-    std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(sample)
+    std::env::var(variable)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(sample)
 }
 
 /// Durations that must not exceed a limit. They are reported on drop, so that a failing test reports them too.
@@ -18,7 +21,11 @@ pub(crate) struct Times {
 
 impl Times {
     pub(crate) fn new(what: impl Into<String>, limit: Duration) -> Self {
-        Self { what: what.into(), limit, noted: Vec::new() }
+        Self {
+            what: what.into(),
+            limit,
+            noted: Vec::new(),
+        }
     }
 
     #[track_caller]
@@ -36,7 +43,8 @@ impl Times {
 impl Drop for Times {
     fn drop(&mut self) {
         self.noted.sort_unstable();
-        let (Some(max), Some(median)) = (self.noted.last(), self.noted.get(self.noted.len() / 2)) else {
+        let (Some(max), Some(median)) = (self.noted.last(), self.noted.get(self.noted.len() / 2))
+        else {
             return;
         };
         let ms = |time: &Duration| time.as_secs_f64() * 1_000.0;
@@ -49,7 +57,9 @@ impl Drop for Times {
             ms(&self.limit)
         );
         println!("{line}");
-        let Some(path) = std::env::var_os("TWINSITE_MEASURED") else { return };
+        let Some(path) = std::env::var_os("TWINSITE_MEASURED") else {
+            return;
+        };
         if let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) {
             drop(writeln!(file, "{line}"));
         }

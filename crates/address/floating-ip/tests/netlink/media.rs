@@ -12,7 +12,11 @@ use twinsite_model::spec::media::MediaRoute;
 const PORTS: [(&str, u16); 2] = [("a", 40_010), ("b", 41_010)];
 
 fn unspecified(like: IpAddr) -> IpAddr {
-    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+    if like.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    }
 }
 
 fn forwarded(address: IpAddr) -> Vec<ForwardedAddress> {
@@ -20,8 +24,14 @@ fn forwarded(address: IpAddr) -> Vec<ForwardedAddress> {
         IpAddr::V4(_) => IpAddr::from([10, 77, 0, last]),
         IpAddr::V6(_) => Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, last.into()).into(),
     };
-    let route = |ports: &str, last| MediaRoute { ports: ports.parse().unwrap(), to: host(last) };
-    vec![ForwardedAddress { address, routes: vec![route("40000-40999", 2), route("41000-41999", 3)] }]
+    let route = |ports: &str, last| MediaRoute {
+        ports: ports.parse().unwrap(),
+        to: host(last),
+    };
+    vec![ForwardedAddress {
+        address,
+        routes: vec![route("40000-40999", 2), route("41000-41999", 3)],
+    }]
 }
 
 /// Starts an instance that responds with its host's name.
@@ -48,8 +58,12 @@ struct Client(UdpSocket);
 
 impl Client {
     fn new(hosts: &Hosts, to: SocketAddr) -> Self {
-        let socket = hosts.inside("client", move || UdpSocket::bind((unspecified(to.ip()), 0)).unwrap());
-        socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        let socket = hosts.inside("client", move || {
+            UdpSocket::bind((unspecified(to.ip()), 0)).unwrap()
+        });
+        socket
+            .set_read_timeout(Some(Duration::from_millis(100)))
+            .unwrap();
         socket.connect(to).unwrap();
         Self(socket)
     }
@@ -73,7 +87,11 @@ impl Client {
 fn reached(hosts: &Hosts, address: IpAddr) {
     for (host, port) in PORTS {
         let client = Client::new(hosts, SocketAddr::new(address, port));
-        assert!(client.reaches(host), "{address} {port}: {}", hosts.describe("a"));
+        assert!(
+            client.reaches(host),
+            "{address} {port}: {}",
+            hosts.describe("a")
+        );
     }
 }
 
@@ -84,15 +102,21 @@ fn media_reaches_its_instance_through_the_current_holder() {
     }
     let hosts = hosts_or_return!("media_reaches_its_instance_through_the_current_holder");
     for host in ["a", "b"] {
-        hosts.at(host, "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
+        hosts.at(
+            host,
+            "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1",
+        );
     }
     for address in [V4, V6] {
         for (host, port) in PORTS {
             receive(&hosts, host, port, address);
         }
-        let forward = |host| hosts.inside(host, move || forward_media(&forwarded(address)).unwrap());
-        let (mut a, mut b) =
-            (HolderProcess::start(&hosts, "a", address), HolderProcess::start(&hosts, "b", address));
+        let forward =
+            |host| hosts.inside(host, move || forward_media(&forwarded(address)).unwrap());
+        let (mut a, mut b) = (
+            HolderProcess::start(&hosts, "a", address),
+            HolderProcess::start(&hosts, "b", address),
+        );
         assert!(forward("a") && forward("b"), "there was no leftover");
         assert!(!forward("a"), "all is there");
         a.hold(1);
@@ -107,17 +131,30 @@ fn media_reaches_its_instance_through_the_current_holder() {
         assert_eq!(flow.ask(), None, "{address}: no process holds it");
         b.hold(2);
         reached(&hosts, address);
-        assert!(flow.reaches("b"), "{address}: the conversation goes on through the other host");
+        assert!(
+            flow.reaches("b"),
+            "{address}: the conversation goes on through the other host"
+        );
 
-        for damage in ["nft flush ruleset", "nft flush chain inet twinsite_media send"] {
+        for damage in [
+            "nft flush ruleset",
+            "nft flush chain inet twinsite_media send",
+        ] {
             hosts.at("b", damage);
             assert!(forward("b"), "after `{damage}`");
             reached(&hosts, address);
         }
         for host in ["a", "b"] {
             assert!(hosts.inside(host, || forward_media(&[]).unwrap()));
-            assert!(!hosts.inside(host, || forward_media(&[]).unwrap()), "no leftover remains");
-            assert!(!hosts.at(host, "nft list ruleset").contains("twinsite_media"));
+            assert!(
+                !hosts.inside(host, || forward_media(&[]).unwrap()),
+                "no leftover remains"
+            );
+            assert!(
+                !hosts
+                    .at(host, "nft list ruleset")
+                    .contains("twinsite_media")
+            );
         }
         b.release();
     }
@@ -133,7 +170,10 @@ fn the_next_holder_repeats_only_the_checks_of_answered_flows() {
     let reader = hosts.inside("a", || IceCheckReader::open().unwrap());
     for address in [V4, V6] {
         let [mut a, mut b] = PORTS.map(|(host, port)| {
-            hosts.at(host, "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
+            hosts.at(
+                host,
+                "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1",
+            );
             receive(&hosts, host, port, address);
             hosts.inside(host, move || forward_media(&forwarded(address)).unwrap());
             HolderProcess::start(&hosts, host, address)
@@ -149,8 +189,14 @@ fn the_next_holder_repeats_only_the_checks_of_answered_flows() {
             let read = std::iter::repeat_with(|| reader.read())
                 .find(|it| !it.is_empty() || Instant::now() > deadline)
                 .unwrap();
-            let flow = Flow::new(client.0.local_addr().unwrap(), client.0.peer_addr().unwrap());
-            let check = IceCheck { flow, request: CHECK.to_vec() };
+            let flow = Flow::new(
+                client.0.local_addr().unwrap(),
+                client.0.peer_addr().unwrap(),
+            );
+            let check = IceCheck {
+                flow,
+                request: CHECK.to_vec(),
+            };
             assert_eq!(read, std::slice::from_ref(&check));
             (client, check)
         });

@@ -45,9 +45,17 @@ impl Watch {
         let (noted, until) = (Arc::clone(&seen), Arc::clone(&over));
         thread::spawn(move || {
             enter(&namespace);
-            let bridge = pnet_datalink::interfaces().into_iter().find(|one| one.name == "br0").unwrap();
-            let config = Config { read_timeout: Some(Duration::ZERO), ..Config::default() };
-            let Channel::Ethernet(out, mut heard) = pnet_datalink::channel(&bridge, config).unwrap() else {
+            let bridge = pnet_datalink::interfaces()
+                .into_iter()
+                .find(|one| one.name == "br0")
+                .unwrap();
+            let config = Config {
+                read_timeout: Some(Duration::ZERO),
+                ..Config::default()
+            };
+            let Channel::Ethernet(out, mut heard) =
+                pnet_datalink::channel(&bridge, config).unwrap()
+            else {
                 panic!("no Ethernet");
             };
             let mut probe = prober(address, &bridge, out);
@@ -59,7 +67,11 @@ impl Watch {
                     break;
                 };
                 if is_of(address, frame) {
-                    let kind = if frame[0] & 1 == 1 { FrameKind::Announcement } else { FrameKind::Answer };
+                    let kind = if frame[0] & 1 == 1 {
+                        FrameKind::Announcement
+                    } else {
+                        FrameKind::Answer
+                    };
                     noted.lock().push((empty_at, kind));
                 }
             };
@@ -87,7 +99,10 @@ impl Watch {
     }
 
     pub(crate) fn seen_after(&self, kind: FrameKind, after: Instant) -> usize {
-        self.times(kind).into_iter().filter(|at| *at > after).count()
+        self.times(kind)
+            .into_iter()
+            .filter(|at| *at > after)
+            .count()
     }
 
     pub(crate) fn last(&self, kind: FrameKind) -> Option<Instant> {
@@ -96,7 +111,9 @@ impl Watch {
 
     fn times(&self, wanted: FrameKind) -> Vec<Instant> {
         let seen = self.seen.lock();
-        let wanted = seen.iter().filter(|(_, kind)| wanted == FrameKind::Anything || *kind == wanted);
+        let wanted = seen
+            .iter()
+            .filter(|(_, kind)| wanted == FrameKind::Anything || *kind == wanted);
         wanted.map(|(at, _)| *at).collect()
     }
 
@@ -134,16 +151,29 @@ fn is_of(address: IpAddr, frame: &[u8]) -> bool {
         IpAddr::V6(address) => {
             let octets = Some(&address.octets()[..]);
             let is_advertisement = at(20, 1) == Some(&[58]) && at(54, 1) == Some(&[136]);
-            kind == Some(&IPV6) && (at(22, 16) == octets || is_advertisement && at(62, 16) == octets)
+            kind == Some(&IPV6)
+                && (at(22, 16) == octets || is_advertisement && at(62, 16) == octets)
         }
     }
 }
 
 /// Returns a function that sends a neighbour request and a ping for the address.
-fn prober(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSender>) -> impl FnMut() {
+fn prober(
+    address: IpAddr,
+    bridge: &NetworkInterface,
+    mut out: Box<dyn DataLinkSender>,
+) -> impl FnMut() {
     let (domain, protocol, echo) = match address {
-        IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, vec![8, 0, 0xf7, 0xff, 0, 0, 0, 0]),
-        IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6, vec![128, 0, 0, 0, 0, 0, 0, 0]),
+        IpAddr::V4(_) => (
+            Domain::IPV4,
+            Protocol::ICMPV4,
+            vec![8, 0, 0xf7, 0xff, 0, 0, 0, 0],
+        ),
+        IpAddr::V6(_) => (
+            Domain::IPV6,
+            Protocol::ICMPV6,
+            vec![128, 0, 0, 0, 0, 0, 0, 0],
+        ),
     };
     let socket = Socket::new(domain, Type::RAW, Some(protocol)).unwrap();
     let to = SockAddr::from(SocketAddr::new(address, 0));
@@ -163,7 +193,17 @@ fn prober(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkS
 fn arp(address: Ipv4Addr, hardware: [u8; 6]) -> Vec<u8> {
     let head = [0, 1, 8, 0, 6, 4, 0, 1];
     let us = [10, 77, 0, 1];
-    [&[0xff; 6][..], &hardware, &ARP, &head, &hardware, &us, &[0; 6], &address.octets()].concat()
+    [
+        &[0xff; 6][..],
+        &hardware,
+        &ARP,
+        &head,
+        &hardware,
+        &us,
+        &[0; 6],
+        &address.octets(),
+    ]
+    .concat()
 }
 
 fn solicitation(address: Ipv6Addr, hardware: [u8; 6]) -> Vec<u8> {
@@ -175,7 +215,10 @@ fn solicitation(address: Ipv6Addr, hardware: [u8; 6]) -> Vec<u8> {
     let mut message = [&[135, 0, 0, 0, 0, 0, 0, 0][..], &target, &[1, 1], &hardware].concat();
     let length = message.len() as u8;
     let pseudo = [&us[..], &group, &[0, 0, 0, length, 0, 0, 0, 58], &message].concat();
-    let sum: u32 = pseudo.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
+    let sum: u32 = pseudo
+        .chunks(2)
+        .map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]))
+        .sum();
     let folded = (sum & 0xffff) + (sum >> 16);
     let checksum = !((folded & 0xffff) + (folded >> 16)) as u16;
     message[2..4].copy_from_slice(&checksum.to_be_bytes());

@@ -14,35 +14,54 @@ fn a_request_or_a_foreign_claim_causes_an_announcement() {
     if holder::run_if_child() {
         return;
     }
-    run_concurrently("a_request_or_a_foreign_claim_causes_an_announcement", &[V4, V6], |hosts, address| {
-        hosts.keep_neighbours();
-        let watch = Watch::start(hosts, address);
-        let [mut owner, mut foreign] = ["a", "b"].map(|host| HolderProcess::start(hosts, host, address));
-        owner.hold(1);
-        // After the first announcements, the next one is 30 s away.
-        sleep(Duration::from_millis(5_500));
-        let began = Instant::now();
-        let frames = if address.is_ipv4() { 2 } else { 1 };
-        while watch.seen_after(FrameKind::Announcement, began) < 3 * frames {
-            assert!(began.elapsed() < SOON / 2, "{address}: requests have no effect");
+    run_concurrently(
+        "a_request_or_a_foreign_claim_causes_an_announcement",
+        &[V4, V6],
+        |hosts, address| {
+            hosts.keep_neighbours();
+            let watch = Watch::start(hosts, address);
+            let [mut owner, mut foreign] =
+                ["a", "b"].map(|host| HolderProcess::start(hosts, host, address));
+            owner.hold(1);
+            // After the first announcements, the next one is 30 s away.
+            sleep(Duration::from_millis(5_500));
+            let began = Instant::now();
+            let frames = if address.is_ipv4() { 2 } else { 1 };
+            while watch.seen_after(FrameKind::Announcement, began) < 3 * frames {
+                assert!(
+                    began.elapsed() < SOON / 2,
+                    "{address}: requests have no effect"
+                );
+                owner.announce_again();
+                sleep(Duration::from_millis(10));
+            }
+            assert!(
+                began.elapsed() >= Duration::from_secs(1),
+                "{address}: requests have no limit"
+            );
+            drop(watch); // its probes would correct the client's entry
+            sleep(Duration::from_millis(1_500));
+
+            foreign.hold(2);
+            sleep(Duration::from_millis(20));
+            foreign.release();
+            assert_eq!(
+                hosts.served_within(address, SOON / 2),
+                Some("a".to_owned()),
+                "{address}"
+            );
+
+            owner.release();
+            let watch = Watch::start(hosts, address);
             owner.announce_again();
-            sleep(Duration::from_millis(10));
-        }
-        assert!(began.elapsed() >= Duration::from_secs(1), "{address}: requests have no limit");
-        drop(watch); // its probes would correct the client's entry
-        sleep(Duration::from_millis(1_500));
-
-        foreign.hold(2);
-        sleep(Duration::from_millis(20));
-        foreign.release();
-        assert_eq!(hosts.served_within(address, SOON / 2), Some("a".to_owned()), "{address}");
-
-        owner.release();
-        let watch = Watch::start(hosts, address);
-        owner.announce_again();
-        sleep(Duration::from_millis(1_300));
-        assert_eq!(watch.seen(FrameKind::Anything), 0, "{address}: it is announced without a lease");
-    });
+            sleep(Duration::from_millis(1_300));
+            assert_eq!(
+                watch.seen(FrameKind::Anything),
+                0,
+                "{address}: it is announced without a lease"
+            );
+        },
+    );
 }
 
 #[test]
@@ -50,26 +69,36 @@ fn only_delivered_data_counts_as_acknowledged() {
     if holder::run_if_child() {
         return;
     }
-    run_concurrently("only_delivered_data_counts_as_acknowledged", &[V4, V6], |hosts, address| {
-        let mut owner = HolderProcess::start(hosts, "a", address);
-        owner.hold(1);
-        let client = hosts.connect_silently(address);
-        let read = |address| hosts.inside("a", move || open_connections(&[address].into()).unwrap());
-        owner.send_byte();
-        let began = Instant::now();
-        while read(address)[0].bytes_acked != 2 {
-            assert!(began.elapsed() < SOON, "{:?}", read(address));
-            sleep(Duration::from_millis(10));
-        }
-        hosts.at("client", "ip link set port-a down");
-        owner.send_byte();
-        sleep(Duration::from_millis(300));
-        let [found] = read(address)[..] else { panic!("{:?}", read(address)) };
-        assert_eq!(
-            (found.local.port(), found.peer, found.bytes_acked),
-            (PORT, client.local_addr().unwrap(), 2)
-        );
-        assert!((Duration::from_millis(250)..2 * SOON).contains(&found.last_ack_age), "{found:?}");
-        assert_eq!(read([10, 77, 0, 2].into()), []);
-    });
+    run_concurrently(
+        "only_delivered_data_counts_as_acknowledged",
+        &[V4, V6],
+        |hosts, address| {
+            let mut owner = HolderProcess::start(hosts, "a", address);
+            owner.hold(1);
+            let client = hosts.connect_silently(address);
+            let read =
+                |address| hosts.inside("a", move || open_connections(&[address].into()).unwrap());
+            owner.send_byte();
+            let began = Instant::now();
+            while read(address)[0].bytes_acked != 2 {
+                assert!(began.elapsed() < SOON, "{:?}", read(address));
+                sleep(Duration::from_millis(10));
+            }
+            hosts.at("client", "ip link set port-a down");
+            owner.send_byte();
+            sleep(Duration::from_millis(300));
+            let [found] = read(address)[..] else {
+                panic!("{:?}", read(address))
+            };
+            assert_eq!(
+                (found.local.port(), found.peer, found.bytes_acked),
+                (PORT, client.local_addr().unwrap(), 2)
+            );
+            assert!(
+                (Duration::from_millis(250)..2 * SOON).contains(&found.last_ack_age),
+                "{found:?}"
+            );
+            assert_eq!(read([10, 77, 0, 2].into()), []);
+        },
+    );
 }

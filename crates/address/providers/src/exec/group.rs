@@ -36,22 +36,33 @@ pub(super) async fn run(
     until: Option<BootTime>,
 ) -> Result<Vec<u8>, RunError> {
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     command.process_group(0).kill_on_drop(true);
     if until.is_some_and(|until| boot_now() >= until) {
-        return Err(RunError::NotStarted("the deadline has passed: not started".to_owned()));
+        return Err(RunError::NotStarted(
+            "the deadline has passed: not started".to_owned(),
+        ));
     }
-    let child =
-        command.spawn().map_err(|error| RunError::NotStarted(format!("cannot be started: {error}")))?;
-    let mut group =
-        ProcessGroup::of(child).map_err(|error| RunError::Badly(format!("cannot be monitored: {error}")))?;
+    let child = command
+        .spawn()
+        .map_err(|error| RunError::NotStarted(format!("cannot be started: {error}")))?;
+    let mut group = ProcessGroup::of(child)
+        .map_err(|error| RunError::Badly(format!("cannot be monitored: {error}")))?;
     match tokio::time::timeout(timeout, communicate(&mut group, question)).await {
         Ok(Ok((status, answer, _))) if status.success() => Ok(answer),
-        Ok(Ok((status, _, error_output))) => {
-            Err(RunError::Badly(format!("{status}{}", last_line(&error_output))))
-        }
+        Ok(Ok((status, _, error_output))) => Err(RunError::Badly(format!(
+            "{status}{}",
+            last_line(&error_output)
+        ))),
         Ok(Err(error)) => Err(RunError::Badly(error.to_string())),
-        Err(_) => Err(RunError::Badly(format!("no answer within {} ms: killed", timeout.as_millis()))),
+        Err(_) => Err(RunError::Badly(format!(
+            "no answer within {} ms: killed",
+            timeout.as_millis()
+        ))),
     }
 }
 
@@ -59,8 +70,11 @@ async fn communicate(
     group: &mut ProcessGroup,
     question: Vec<u8>,
 ) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
-    let (stdin, stdout, stderr) =
-        (group.child.stdin.take(), group.child.stdout.take(), group.child.stderr.take());
+    let (stdin, stdout, stderr) = (
+        group.child.stdin.take(),
+        group.child.stdout.take(),
+        group.child.stderr.take(),
+    );
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (stdin, stdout, stderr) else {
         return Err(io::Error::other("the process has no standard streams"));
     };
@@ -89,7 +103,10 @@ async fn communicate(
     // Leftover children may hold the pipes open, so kill the group when the program exits.
     let id = group.id;
     let exited = tokio::task::spawn_blocking(move || {
-        waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
+        waitid(
+            WaitId::Pid(id),
+            WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        )
     });
     let ended = async {
         exited.await.map_err(io::Error::other)??;
@@ -109,9 +126,22 @@ async fn read(stream: impl AsyncRead + Unpin, most: u64) -> io::Result<Vec<u8>> 
 
 fn last_line(error_output: &[u8]) -> String {
     let text = String::from_utf8_lossy(error_output);
-    let line = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    let line: String = line.trim().chars().filter(|c| !c.is_control()).take(COMPLAINT_LENGTH_MAX).collect();
-    if line.is_empty() { line } else { format!(": {line}") }
+    let line = text
+        .lines()
+        .rev()
+        .find(|line| !line.trim().is_empty())
+        .unwrap_or_default();
+    let line: String = line
+        .trim()
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(COMPLAINT_LENGTH_MAX)
+        .collect();
+    if line.is_empty() {
+        line
+    } else {
+        format!(": {line}")
+    }
 }
 
 /// A child that leads a process group. Its PID, which is also the group's ID, is reserved only until it is
@@ -123,7 +153,9 @@ struct ProcessGroup {
 
 impl ProcessGroup {
     fn of(child: Child) -> io::Result<Self> {
-        let id = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        let id = child
+            .id()
+            .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let id = id.ok_or_else(|| io::Error::other("the process has no id"))?;
         Ok(Self { child, id })
     }

@@ -8,16 +8,27 @@ use serde_json::json;
 use twinsite_model::NodeId;
 use twinsite_test_support::require;
 
-const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../deploy/exec/hetzner-cloud");
+const PROGRAM: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../../deploy/exec/hetzner-cloud"
+);
 const SOON: Duration = Duration::from_mins(1);
 
 /// The assigned server, and whether an action is running.
 type Assignment = Arc<Mutex<(Option<u64>, bool)>>;
 
 fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
-    let error = |status, code| json_response(status, &json!({ "error": { "code": code, "message": "no" } }));
+    let error = |status, code| {
+        json_response(
+            status,
+            &json!({ "error": { "code": code, "message": "no" } }),
+        )
+    };
     let page = |kind: &str, item, next: Option<u32>| {
-        json_response(200, &json!({ kind: [item], "meta": { "pagination": { "next_page": next } } }))
+        json_response(
+            200,
+            &json!({ kind: [item], "meta": { "pagination": { "next_page": next } } }),
+        )
     };
     let (server, is_running) = &mut *assignment.lock();
     let token = request.header("authorization");
@@ -26,13 +37,17 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
     match request.line().as_str() {
         _ if !["Bearer secret", "Bearer reader"].contains(&token) => error(401, "unauthorized"),
         _ if token == "Bearer reader" && request.method != "GET" => error(403, "token_readonly"),
-        "PUT /floating_ips/7" | "POST /floating_ips/7/actions/assign" if *is_running => error(423, "locked"),
+        "PUT /floating_ips/7" | "POST /floating_ips/7/actions/assign" if *is_running => {
+            error(423, "locked")
+        }
         "PUT /floating_ips/7" if request.body == "{}" => {
             json_response(200, &json!({ "floating_ip": { "id": 7 } }))
         }
-        "GET /floating_ips?per_page=50&page=1" => {
-            page("floating_ips", json!({ "id": 6, "ip": "203.0.113.60", "server": null }), Some(2))
-        }
+        "GET /floating_ips?per_page=50&page=1" => page(
+            "floating_ips",
+            json!({ "id": 6, "ip": "203.0.113.60", "server": null }),
+            Some(2),
+        ),
         "GET /floating_ips?per_page=50&page=2" => page(
             "floating_ips",
             json!({ "id": 7, "ip": "2001:db8::/64", "server": server, "blocked": false }),
@@ -47,8 +62,11 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
             &json!({ "actions": Vec::from_iter(is_running.then(|| json!({ "status": "running" }))) }),
         ),
         "POST /floating_ips/7/actions/assign" => {
-            (*server, *is_running) =
-                (serde_json::from_str::<serde_json::Value>(&request.body).unwrap()["server"].as_u64(), true);
+            (*server, *is_running) = (
+                serde_json::from_str::<serde_json::Value>(&request.body).unwrap()["server"]
+                    .as_u64(),
+                true,
+            );
             json_response(201, &json!({ "action": { "status": "running" } }))
         }
         _ => error(404, "not_found"),
@@ -58,7 +76,9 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
 #[tokio::test]
 #[ignore = "needs python3"]
 async fn the_program_for_hetzner_cloud_reads_moves_and_checks() {
-    let Some(_python) = require("python3") else { return };
+    let Some(_python) = require("python3") else {
+        return;
+    };
     let assignment = Assignment::default();
     let shared = Arc::clone(&assignment);
     let server = StrictServer::start(move |request| respond(&shared, request)).await;
@@ -70,32 +90,81 @@ async fn the_program_for_hetzner_cloud_reads_moves_and_checks() {
         token.path().display().to_string(),
         format!("--endpoint={}", server.endpoint("")),
     ];
-    let client = ExecClient::new(ExecConfig { program: "/usr/bin/env".into(), arguments, timeout: SOON });
+    let client = ExecClient::new(ExecConfig {
+        program: "/usr/bin/env".into(),
+        arguments,
+        timeout: SOON,
+    });
     let api = client.route(destination("2001:db8::1", &["left", "right", "gone"]));
-    let route = async |to| api.route(&tests::provider_call(to), boot_now() + SOON).await;
+    let route = async |to| {
+        api.route(&tests::provider_call(to), boot_now() + SOON)
+            .await
+    };
     let is_refused =
         |result, text: &str| matches!(result, Err(RoutedError::Refused(why)) if why.contains(text));
 
-    assert_eq!(api.routing().await, Ok(Routing { to: None, busy: false }));
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: None,
+            busy: false
+        })
+    );
     assert_eq!(route(2).await, Ok(()));
-    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: true }));
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: Some(NodeId(2)),
+            busy: true
+        })
+    );
     assert!(is_refused(route(1).await, "423, locked"));
-    assert_eq!(api.preflight_check().await.unwrap().len(), 1, "the lock of a move is no finding");
+    assert_eq!(
+        api.preflight_check().await.unwrap().len(),
+        1,
+        "the lock of a move is no finding"
+    );
     assignment.lock().1 = false;
-    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: false }));
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: Some(NodeId(2)),
+            busy: false
+        })
+    );
     assert!(is_refused(route(3).await, "no server `gone`"));
     let findings = api.preflight_check().await.unwrap();
-    assert!(findings.len() == 1 && findings[0].contains("node node-3"), "{findings:?}");
+    assert!(
+        findings.len() == 1 && findings[0].contains("node node-3"),
+        "{findings:?}"
+    );
 
-    let check =
-        async |servers| client.route(destination("2001:db8::1", servers)).preflight_check().await.unwrap();
+    let check = async |servers| {
+        client
+            .route(destination("2001:db8::1", servers))
+            .preflight_check()
+            .await
+            .unwrap()
+    };
     let findings = check(&["left", "ipv4-only"]).await;
-    assert!(findings.len() == 1 && findings[0].contains("`ipv4-only` has no Primary IPv6"), "{findings:?}");
+    assert!(
+        findings.len() == 1 && findings[0].contains("`ipv4-only` has no Primary IPv6"),
+        "{findings:?}"
+    );
     server.secret("token", "reader");
     let findings = check(&["left", "right"]).await;
-    assert!(findings.len() == 1 && findings[0].contains("403, token_readonly"), "{findings:?}");
+    assert!(
+        findings.len() == 1 && findings[0].contains("403, token_readonly"),
+        "{findings:?}"
+    );
 
     server.secret("token", "wrong");
     assert!(is_refused(route(1).await, "create an API token"));
-    assert!(api.routing().await.unwrap_err().to_string().contains("401, unauthorized"));
+    assert!(
+        api.routing()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("401, unauthorized")
+    );
 }

@@ -36,7 +36,11 @@ fn script(lines: &str, timeout: Duration) -> (TempDir, Arc<dyn RoutedApi>) {
     assert!(written.unwrap().success());
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let arguments = vec![folder.path().display().to_string()];
-    let exec = ExecClient::new(ExecConfig { program, arguments, timeout });
+    let exec = ExecClient::new(ExecConfig {
+        program,
+        arguments,
+        timeout,
+    });
     let api = exec.route(destination("203.0.113.60", &["left", "right"]));
     (folder, api)
 }
@@ -56,36 +60,81 @@ async fn sends_complete_requests_and_parses_the_responses() {
         *) echo '{"version":1,"findings":["the key ends tomorrow"]}';;
         esac"#;
     let (folder, api) = script(lines, SOON);
-    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: false }));
-    assert_eq!(api.route(&provider_call(2), boot_now() + SOON).await, Ok(()));
-    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: false }));
-    assert_eq!(api.preflight_check().await.unwrap(), ["the key ends tomorrow"]);
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: Some(NodeId(1)),
+            busy: false
+        })
+    );
+    assert_eq!(
+        api.route(&provider_call(2), boot_now() + SOON).await,
+        Ok(())
+    );
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: Some(NodeId(2)),
+            busy: false
+        })
+    );
+    assert_eq!(
+        api.preflight_check().await.unwrap(),
+        ["the key ends tomorrow"]
+    );
 
     let route = saved_request(&folder, "route");
-    let servers =
-        serde_json::json!([{ "node": "node-1", "server": "left" }, { "node": "node-2", "server": "right" }]);
+    let servers = serde_json::json!([{ "node": "node-1", "server": "left" }, { "node": "node-2", "server": "right" }]);
     assert_eq!(route["servers"], servers);
     assert_eq!(route["to"], servers[1]);
-    assert_eq!((&route["version"], &route["errand"]), (&1.into(), &3.into()));
-    assert_eq!((&route["token"], &route["floating_ip"]), (&"1.7".into(), &"public".into()));
-    assert_eq!((&route["address"], &route["moved"]), (&"203.0.113.60".into(), &"203.0.113.60/32".into()));
+    assert_eq!(
+        (&route["version"], &route["errand"]),
+        (&1.into(), &3.into())
+    );
+    assert_eq!(
+        (&route["token"], &route["floating_ip"]),
+        (&"1.7".into(), &"public".into())
+    );
+    assert_eq!(
+        (&route["address"], &route["moved"]),
+        (&"203.0.113.60".into(), &"203.0.113.60/32".into())
+    );
     assert!(route["within_ms"].as_u64().unwrap() <= 30_000);
     let routing = saved_request(&folder, "routing");
-    assert!(routing.get("to").is_none() && routing.get("errand").is_none(), "{routing}");
+    assert!(
+        routing.get("to").is_none() && routing.get("errand").is_none(),
+        "{routing}"
+    );
 }
 
 #[tokio::test]
 async fn only_an_explicit_refusal_proves_no_change() {
     let cases = [
-        (r#"echo '{"version":1,"refused":"not today"}'"#, true, "not today"),
+        (
+            r#"echo '{"version":1,"refused":"not today"}'"#,
+            true,
+            "not today",
+        ),
         (r#"echo '{"version":1}'"#, false, "neither"),
-        (r#"echo '{"version":2,"accepted":true}'"#, false, "protocol version 2"),
+        (
+            r#"echo '{"version":2,"accepted":true}'"#,
+            false,
+            "protocol version 2",
+        ),
         ("echo nonsense", false, "invalid response"),
         ("true", false, "invalid response"),
-        ("echo first >&2; echo 'the key is wrong' >&2; exit 3", false, "exit status: 3: the key is wrong"),
+        (
+            "echo first >&2; echo 'the key is wrong' >&2; exit 3",
+            false,
+            "exit status: 3: the key is wrong",
+        ),
         ("kill -9 $$", false, "signal: 9"),
         ("head -c 100000 /dev/zero", false, "more than 65536 bytes"),
-        ("head -c 100000 /dev/zero >&2; exit 1", false, "exit status: 1"),
+        (
+            "head -c 100000 /dev/zero >&2; exit 1",
+            false,
+            "exit status: 1",
+        ),
     ];
     for (lines, is_no, expected) in cases {
         let (_folder, api) = script(lines, SOON);
@@ -95,9 +144,16 @@ async fn only_an_explicit_refusal_proves_no_change() {
             other => panic!("{lines}: {other:?}"),
         };
         assert!(why.contains(expected), "{lines}: {why}");
-        assert!(api.routing().await.is_err() || is_no || expected == "neither", "{lines}");
+        assert!(
+            api.routing().await.is_err() || is_no || expected == "neither",
+            "{lines}"
+        );
     }
-    let missing = ExecConfig { program: "/nothing/here".into(), arguments: Vec::new(), timeout: SOON };
+    let missing = ExecConfig {
+        program: "/nothing/here".into(),
+        arguments: Vec::new(),
+        timeout: SOON,
+    };
     let api = ExecClient::new(missing).route(destination("203.0.113.60", &["left", "right"]));
     let refused = api.route(&provider_call(2), boot_now() + SOON).await;
     assert!(
@@ -110,7 +166,8 @@ fn is_alive(pid: &Path) -> bool {
     let pid = std::fs::read_to_string(pid).unwrap();
     // A zombie counts as dead.
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
-    stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
+    stat.rsplit_once(')')
+        .is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }
 
 async fn is_gone(pid: &Path) {
@@ -123,7 +180,11 @@ async fn is_gone(pid: &Path) {
 
 async fn is_written(path: &Path) {
     let deadline = Instant::now() + SOON;
-    while std::fs::read_to_string(path).unwrap_or_default().trim().is_empty() {
+    while std::fs::read_to_string(path)
+        .unwrap_or_default()
+        .trim()
+        .is_empty()
+    {
         assert!(Instant::now() < deadline, "it did not begin");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -136,7 +197,10 @@ async fn a_slow_program_is_killed_with_its_children() {
     for millis in (0..).map(|doublings| 250 << doublings) {
         let (folder, api) = script(lines, Duration::from_millis(millis));
         let late = api.routing().await.unwrap_err().to_string();
-        assert!(late.contains(&format!("no answer within {millis} ms")), "{late}");
+        assert!(
+            late.contains(&format!("no answer within {millis} ms")),
+            "{late}"
+        );
         let child = folder.path().join("child");
         if std::fs::read(&child).is_ok_and(|pid| !pid.is_empty()) {
             is_gone(&child).await;
@@ -159,26 +223,49 @@ async fn a_slow_program_is_killed_with_its_children() {
 async fn leftover_children_do_not_delay_the_response() {
     let lines = r#"sleep 600 & echo $! > child; echo '{"version":1,"routed_to":"left"}'"#;
     let (folder, api) = script(lines, SOON);
-    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: false }));
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: Some(NodeId(1)),
+            busy: false
+        })
+    );
     is_gone(&folder.path().join("child")).await;
 }
 
 #[tokio::test]
 async fn a_program_is_not_started_after_the_deadline() {
     let (folder, api) = script("touch began", SOON);
-    assert!(matches!(api.route(&provider_call(2), boot_now()).await, Err(RoutedError::Refused(_))));
+    assert!(matches!(
+        api.route(&provider_call(2), boot_now()).await,
+        Err(RoutedError::Refused(_))
+    ));
     assert!(!folder.path().join("began").exists());
 }
 
 #[tokio::test]
 async fn an_accepted_move_is_busy_until_it_takes_effect() {
-    let lines =
-        r#"echo "{\"version\":1,\"accepted\":true,\"routed_to\":\"$(cat to || echo left)\",\"busy\":false}""#;
+    let lines = r#"echo "{\"version\":1,\"accepted\":true,\"routed_to\":\"$(cat to || echo left)\",\"busy\":false}""#;
     let (folder, api) = script(lines, SOON);
-    assert_eq!(api.route(&provider_call(2), boot_now() + SOON).await, Ok(()));
-    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: true }));
+    assert_eq!(
+        api.route(&provider_call(2), boot_now() + SOON).await,
+        Ok(())
+    );
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: Some(NodeId(1)),
+            busy: true
+        })
+    );
     for (server, node) in [("right", 2), ("left", 1)] {
         std::fs::write(folder.path().join("to"), server).unwrap();
-        assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(node)), busy: false }));
+        assert_eq!(
+            api.routing().await,
+            Ok(Routing {
+                to: Some(NodeId(node)),
+                busy: false
+            })
+        );
     }
 }

@@ -2,7 +2,9 @@
 
 use super::login::{LoginHistory, LoginHold, PasswordVersion};
 use crate::budget::{Budget, Priority, RequestBudgets};
-use crate::https::{HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, SendOptions, secret_header};
+use crate::https::{
+    HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, SendOptions, secret_header,
+};
 use crate::{RoutedError, SecretFile};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
@@ -81,13 +83,20 @@ pub(super) struct RobotError {
 /// Why a call failed.
 pub(super) enum CallError {
     NoAnswer(HttpsError),
-    Status { status: StatusCode, error: RobotError },
+    Status {
+        status: StatusCode,
+        error: RobotError,
+    },
     NotUnderstood(String),
 }
 
 impl CallError {
     pub(super) fn code(&self) -> &str {
-        if let Self::Status { error, .. } = self { &error.code } else { "" }
+        if let Self::Status { error, .. } = self {
+            &error.code
+        } else {
+            ""
+        }
     }
 }
 
@@ -105,11 +114,15 @@ impl From<CallError> for RoutedError {
             CallError::Status { status, error } => {
                 let remedy = match (status, &*error.code) {
                     (StatusCode::UNAUTHORIZED, _) => LOGIN_REMEDY,
-                    (_, "RATE_LIMIT_EXCEEDED") => "check which other programs use this web service user",
+                    (_, "RATE_LIMIT_EXCEEDED") => {
+                        "check which other programs use this web service user"
+                    }
                     (_, "FAILOVER_NEW_SERVER_NOT_FOUND") => {
                         "set `provider_server` of the node to the server's main address"
                     }
-                    (StatusCode::NOT_FOUND, _) => "check that it is a failover address of this customer",
+                    (StatusCode::NOT_FOUND, _) => {
+                        "check that it is a failover address of this customer"
+                    }
                     _ => "",
                 };
                 let parts = [status.as_str(), &error.code, &error.message];
@@ -117,7 +130,11 @@ impl From<CallError> for RoutedError {
                 let separator = if remedy.is_empty() { "" } else { "; " };
                 let message = format!("Hetzner answers {}{separator}{remedy}", parts.join(", "));
                 let is_unchanged = status.is_client_error() || error.code == "FAILOVER_FAILED";
-                if is_unchanged { Self::Refused(message) } else { Self::Unanswered(message) }
+                if is_unchanged {
+                    Self::Refused(message)
+                } else {
+                    Self::Unanswered(message)
+                }
             }
         }
     }
@@ -135,9 +152,17 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(config: HetznerConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
-        let budget =
-            |kind, requests| budgets.budget(format!("hetzner-robot {} {kind}", config.user), requests, HOUR);
+    pub(super) fn new(
+        config: HetznerConfig,
+        budgets: &RequestBudgets,
+    ) -> Result<Self, TlsSetupError> {
+        let budget = |kind, requests| {
+            budgets.budget(
+                format!("hetzner-robot {} {kind}", config.user),
+                requests,
+                HOUR,
+            )
+        };
         Ok(Self {
             reads: budget("reads", 100),
             moves: budget("moves", 50),
@@ -156,15 +181,19 @@ impl Client {
         priority: Priority,
     ) -> Result<Option<String>, CallError> {
         let options = SendOptions::within(READ_TIMEOUT).counted(&self.reads, priority);
-        let response: FailoverResponse = parse(&self.call(Method::GET, path, String::new(), options).await?)?;
+        let response: FailoverResponse =
+            parse(&self.call(Method::GET, path, String::new(), options).await?)?;
         Ok(response.failover.active_server_ip)
     }
 
     /// Returns the customer's servers.
     pub(super) async fn servers(&self, priority: Priority) -> Result<Vec<RobotServer>, CallError> {
         let options = SendOptions::within(READ_TIMEOUT).counted(&self.server_lists, priority);
-        let listed: Vec<ServerResponse> =
-            parse(&self.call(Method::GET, "/server", String::new(), options).await?)?;
+        let listed: Vec<ServerResponse> = parse(
+            &self
+                .call(Method::GET, "/server", String::new(), options)
+                .await?,
+        )?;
         Ok(listed.into_iter().map(|entry| entry.server).collect())
     }
 
@@ -176,12 +205,25 @@ impl Client {
         until: BootTime,
         is_sent: Arc<AtomicBool>,
     ) -> Result<Option<String>, CallError> {
-        let form =
-            form_urlencoded::Serializer::new(String::new()).append_pair("active_server_ip", server).finish();
-        let options = SendOptions { until: Some(until), is_sent, ..SendOptions::within(MOVE_TIMEOUT) };
-        let response =
-            self.call(Method::POST, path, form, options.counted(&self.moves, Priority::Move)).await?;
-        Ok(parse::<FailoverResponse>(&response)?.failover.active_server_ip)
+        let form = form_urlencoded::Serializer::new(String::new())
+            .append_pair("active_server_ip", server)
+            .finish();
+        let options = SendOptions {
+            until: Some(until),
+            is_sent,
+            ..SendOptions::within(MOVE_TIMEOUT)
+        };
+        let response = self
+            .call(
+                Method::POST,
+                path,
+                form,
+                options.counted(&self.moves, Priority::Move),
+            )
+            .await?;
+        Ok(parse::<FailoverResponse>(&response)?
+            .failover
+            .active_server_ip)
     }
 
     async fn call(
@@ -194,20 +236,31 @@ impl Client {
         let not_sent = |why| CallError::NoAnswer(HttpsError::NotSent(why));
         let password = self.password.read().await.map_err(not_sent)?;
         let digest = digest(&SHA256, password.as_bytes()).as_ref().to_vec();
-        let version = PasswordVersion { digest, modified: self.password.modified() };
+        let version = PasswordVersion {
+            digest,
+            modified: self.password.modified(),
+        };
         let mut logins = self.logins.lock().await;
-        let is_proven = logins.admit(&version, Instant::now()).map_err(|hold| not_sent(describe(hold)))?;
+        let is_proven = logins
+            .admit(&version, Instant::now())
+            .map_err(|hold| not_sent(describe(hold)))?;
         // Other requests wait for the first one with a new password, so that a wrong one is sent once.
         let (is_move, budget) = (method == Method::POST, options.budget);
         let first_login = (!is_proven && !is_move).then_some(logins);
 
         let login = BASE64_STANDARD.encode(format!("{}:{password}", self.user));
         let login = secret_header(&format!("Basic {login}")).map_err(CallError::NoAnswer)?;
-        let mut request = Request::builder().method(method).header(header::AUTHORIZATION, login);
+        let mut request = Request::builder()
+            .method(method)
+            .header(header::AUTHORIZATION, login);
         if is_move {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
-        let response = self.https.send(request, path, form, options).await.map_err(CallError::NoAnswer)?;
+        let response = self
+            .https
+            .send(request, path, form, options)
+            .await
+            .map_err(CallError::NoAnswer)?;
         let status = response.status;
         if !status.is_server_error() {
             let mut logins = match first_login {
@@ -241,5 +294,6 @@ fn describe(hold: LoginHold) -> String {
 }
 
 fn parse<T: DeserializeOwned>(response: &HttpResponse) -> Result<T, CallError> {
-    serde_json::from_slice(&response.body).map_err(|error| CallError::NotUnderstood(error.to_string()))
+    serde_json::from_slice(&response.body)
+        .map_err(|error| CallError::NotUnderstood(error.to_string()))
 }

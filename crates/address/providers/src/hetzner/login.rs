@@ -34,7 +34,11 @@ pub(super) enum LoginHold {
 
 impl LoginHistory {
     /// Checks that a password may be sent. Returns whether it has worked before.
-    pub(super) fn admit(&mut self, password: &PasswordVersion, now: Instant) -> Result<bool, LoginHold> {
+    pub(super) fn admit(
+        &mut self,
+        password: &PasswordVersion,
+        now: Instant,
+    ) -> Result<bool, LoginHold> {
         if self.rejected.as_ref() == Some(password) {
             return Err(LoginHold::Rejected);
         }
@@ -42,7 +46,11 @@ impl LoginHistory {
             return Ok(true);
         }
         self.failures.retain(|at| now < *at + BLOCK);
-        match self.failures.first().filter(|_| self.failures.len() >= FAILURES_MAX) {
+        match self
+            .failures
+            .first()
+            .filter(|_| self.failures.len() >= FAILURES_MAX)
+        {
             Some(first) => Err(LoginHold::Wait(*first + BLOCK - now)),
             None => Ok(false),
         }
@@ -65,14 +73,23 @@ mod tests {
 
     #[test]
     fn a_third_wrong_password_waits_until_it_cannot_block_the_host() {
-        let version = |number| PasswordVersion { digest: vec![number], modified: None };
+        let version = |number| PasswordVersion {
+            digest: vec![number],
+            modified: None,
+        };
         let (mut history, start) = (LoginHistory::default(), Instant::now());
         for number in [1, 2] {
             assert_eq!(history.admit(&version(number), start), Ok(false));
             history.record(version(number), false, start);
-            assert_eq!(history.admit(&version(number), start), Err(LoginHold::Rejected));
+            assert_eq!(
+                history.admit(&version(number), start),
+                Err(LoginHold::Rejected)
+            );
         }
-        assert_eq!(history.admit(&version(3), start + BLOCK / 2), Err(LoginHold::Wait(BLOCK / 2)));
+        assert_eq!(
+            history.admit(&version(3), start + BLOCK / 2),
+            Err(LoginHold::Wait(BLOCK / 2))
+        );
         assert_eq!(history.admit(&version(3), start + BLOCK), Ok(false));
         history.record(version(3), true, start + BLOCK);
         assert_eq!(history.admit(&version(3), start + BLOCK), Ok(true));

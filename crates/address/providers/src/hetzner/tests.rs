@@ -52,8 +52,9 @@ async fn robot_for(
         user: "#ws+x".to_owned(),
         password: server.secret("password", "secret"),
     };
-    let api =
-        HetznerRobot::new(config, &RequestBudgets::default()).unwrap().route(destination(address, servers));
+    let api = HetznerRobot::new(config, &RequestBudgets::default())
+        .unwrap()
+        .route(destination(address, servers));
     (server, api)
 }
 
@@ -64,10 +65,16 @@ fn routed(to: Option<&str>) -> MockResponse {
 }
 
 fn refuses(status: u16, code: &str) -> MockResponse {
-    json_response(status, &json!({ "error": { "status": status, "code": code, "message": "This is why" } }))
+    json_response(
+        status,
+        &json!({ "error": { "status": status, "code": code, "message": "This is why" } }),
+    )
 }
 
-const AT_SECOND: Routing = Routing { to: Some(NodeId(2)), busy: false };
+const AT_SECOND: Routing = Routing {
+    to: Some(NodeId(2)),
+    busy: false,
+};
 
 #[tokio::test]
 async fn the_response_to_a_move_replaces_a_read() {
@@ -75,37 +82,79 @@ async fn the_response_to_a_move_replaces_a_read() {
         if request.method == "GET" {
             return routed(Some("192.0.2.1"));
         }
-        assert_eq!(request.header("content-type"), "application/x-www-form-urlencoded");
+        assert_eq!(
+            request.header("content-type"),
+            "application/x-www-form-urlencoded"
+        );
         assert_eq!(request.body, "active_server_ip=192.0.2.2");
         routed(Some("192.0.2.2"))
     })
     .await;
-    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: false }));
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: Some(NodeId(1)),
+            busy: false
+        })
+    );
     assert_eq!(api.route(&provider_call(2), soon()).await, Ok(()));
-    assert_eq!(api.follow_move(ProviderCallId(3)).await, Ok(Some(AT_SECOND)));
-    assert_eq!(server.lines(), ["GET /failover/203.0.113.60", "POST /failover/203.0.113.60"]);
+    assert_eq!(
+        api.follow_move(ProviderCallId(3)).await,
+        Ok(Some(AT_SECOND))
+    );
+    assert_eq!(
+        server.lines(),
+        ["GET /failover/203.0.113.60", "POST /failover/203.0.113.60"]
+    );
     assert_eq!(api.preflight_check().await.unwrap(), [""; 0]);
 }
 
 #[tokio::test]
 async fn an_open_move_is_busy_and_blocks_a_second_one() {
-    let (server, api) =
-        robot(|request| if request.method == "POST" { MockResponse::Silence } else { routed(None) }).await;
+    let (server, api) = robot(|request| {
+        if request.method == "POST" {
+            MockResponse::Silence
+        } else {
+            routed(None)
+        }
+    })
+    .await;
     assert_eq!(api.route(&provider_call(2), soon()).await, Ok(()));
     assert_eq!(api.follow_move(ProviderCallId(3)).await, Ok(None));
-    assert!(matches!(api.route(&provider_call(1), soon()).await, Err(RoutedError::Deferred(_))));
+    assert!(matches!(
+        api.route(&provider_call(1), soon()).await,
+        Err(RoutedError::Deferred(_))
+    ));
     assert_eq!(server.requests().len(), 1);
-    assert_eq!(api.routing().await, Ok(Routing { to: None, busy: true }));
+    assert_eq!(
+        api.routing().await,
+        Ok(Routing {
+            to: None,
+            busy: true
+        })
+    );
 }
 
 #[tokio::test]
 async fn an_ipv6_subnet_moves_to_the_subnet_of_a_server() {
-    let (server, api) =
-        robot_for("2001:db8:f::", &["192.0.2.1", "192.0.2.2"], |_| routed(Some("2001:db8:2::"))).await;
+    let (server, api) = robot_for("2001:db8:f::", &["192.0.2.1", "192.0.2.2"], |_| {
+        routed(Some("2001:db8:2::"))
+    })
+    .await;
     assert_eq!(api.route(&provider_call(2), soon()).await, Ok(()));
     assert_eq!(api.routing().await, Ok(AT_SECOND));
-    assert_eq!(server.lines(), ["GET /server", "POST /failover/2001:db8:f::", "GET /failover/2001:db8:f::"]);
-    assert_eq!(server.requests()[1].body, "active_server_ip=2001%3Adb8%3A2%3A%3A");
+    assert_eq!(
+        server.lines(),
+        [
+            "GET /server",
+            "POST /failover/2001:db8:f::",
+            "GET /failover/2001:db8:f::"
+        ]
+    );
+    assert_eq!(
+        server.requests()[1].body,
+        "active_server_ip=2001%3Adb8%3A2%3A%3A"
+    );
 }
 
 #[tokio::test]
@@ -123,13 +172,21 @@ async fn classifies_every_documented_error() {
         (500, "INTERNAL_ERROR", true, true),
     ];
     for (status, code, is_busy_after, is_unknown) in documented {
-        let (_server, api) =
-            robot(move |request| if request.method == "POST" { refuses(status, code) } else { routed(None) })
-                .await;
+        let (_server, api) = robot(move |request| {
+            if request.method == "POST" {
+                refuses(status, code)
+            } else {
+                routed(None)
+            }
+        })
+        .await;
         match api.route(&provider_call(2), soon()).await {
             Ok(()) => assert_eq!(code, "FAILOVER_ALREADY_ROUTED"),
             Err(error) => {
-                assert!(error.retryable() == is_unknown && error.to_string().contains(code), "{error}");
+                assert!(
+                    error.retryable() == is_unknown && error.to_string().contains(code),
+                    "{error}"
+                );
             }
         }
         assert_eq!(api.routing().await.unwrap().busy, is_busy_after, "{code}");
@@ -141,11 +198,17 @@ async fn a_rejected_target_is_requested_once() {
     let (server, api) = robot(|_| refuses(404, "FAILOVER_NEW_SERVER_NOT_FOUND")).await;
     for _ in 0..3 {
         let error = api.route(&provider_call(2), soon()).await.unwrap_err();
-        assert!(error.to_string().contains("set `provider_server`"), "{error}");
+        assert!(
+            error.to_string().contains("set `provider_server`"),
+            "{error}"
+        );
     }
     assert_eq!(server.requests().len(), 1);
     assert!(
-        matches!(api.route(&provider_call(1), soon()).await, Err(RoutedError::Refused(_))),
+        matches!(
+            api.route(&provider_call(1), soon()).await,
+            Err(RoutedError::Refused(_))
+        ),
         "another target"
     );
 }
@@ -172,16 +235,26 @@ async fn an_exceeded_read_limit_pauses_reads_but_no_move() {
     .await;
     assert!(matches!(api.routing().await, Err(RoutedError::Refused(_))));
     let paused = api.follow_move(ProviderCallId(2)).await.unwrap_err();
-    assert!(paused.to_string().contains("no request for 180"), "{paused}");
+    assert!(
+        paused.to_string().contains("no request for 180"),
+        "{paused}"
+    );
     assert_eq!(api.route(&provider_call(2), soon()).await, Ok(()));
-    assert_eq!(api.follow_move(ProviderCallId(3)).await, Ok(Some(AT_SECOND)));
+    assert_eq!(
+        api.follow_move(ProviderCallId(3)).await,
+        Ok(Some(AT_SECOND))
+    );
     assert_eq!(server.requests().len(), 2);
 }
 
 #[tokio::test]
 async fn preflight_finds_servers_that_hetzner_does_not_list() {
-    let (_server, api) =
-        robot_for("203.0.113.60", &["server-1", "192.0.2.2", "192.0.2.9"], |_| routed(None)).await;
+    let (_server, api) = robot_for(
+        "203.0.113.60",
+        &["server-1", "192.0.2.2", "192.0.2.9"],
+        |_| routed(None),
+    )
+    .await;
     let found = api.preflight_check().await.unwrap();
     assert!(
         found.len() == 2 && found[0].contains("`server-1`") && found[1].contains("node node-3"),

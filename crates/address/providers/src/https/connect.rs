@@ -44,8 +44,16 @@ impl ProviderEndpoint {
 
     /// The value of the `Host` header.
     pub(super) fn host_and_port(&self) -> String {
-        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
-        if self.port == 443 { host } else { format!("{host}:{}", self.port) }
+        let host = if self.host.contains(':') {
+            format!("[{}]", self.host)
+        } else {
+            self.host.clone()
+        };
+        if self.port == 443 {
+            host
+        } else {
+            format!("{host}:{}", self.port)
+        }
     }
 }
 
@@ -72,9 +80,17 @@ impl FromStr for ProviderEndpoint {
         if !is_plain || authority.as_str().contains('@') || authority.host().is_empty() {
             return Err(bad());
         }
-        let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
+        let host = authority
+            .host()
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
         let path = uri.path().trim_end_matches('/').to_owned();
-        Ok(Self { host, port: authority.port_u16().unwrap_or(443), path })
+        Ok(Self {
+            host,
+            port: authority.port_u16().unwrap_or(443),
+            path,
+        })
     }
 }
 
@@ -87,13 +103,20 @@ pub(super) struct DeadlineStream<S> {
 
 impl<S> DeadlineStream<S> {
     pub(super) const fn new(stream: S, until: Option<BootTime>, is_sent: Arc<AtomicBool>) -> Self {
-        Self { stream, until, is_sent }
+        Self {
+            stream,
+            until,
+            is_sent,
+        }
     }
 
     /// Runs before every write, so that a process that stalled past the deadline cannot send the call.
     fn begin(&self) -> io::Result<()> {
         if self.until.is_some_and(|until| boot_now() >= until) {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the deadline has passed: not sent"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the deadline has passed: not sent",
+            ));
         }
         // Set before the write, because a failed write may have sent part of the data.
         self.is_sent.store(true, Ordering::Release);
@@ -112,7 +135,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for DeadlineStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for DeadlineStream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.begin()?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -133,13 +160,24 @@ mod tests {
     #[test]
     fn an_endpoint_must_be_a_plain_https_url() {
         let ovh: ProviderEndpoint = "https://eu.api.ovh.com/1.0/".parse().unwrap();
-        assert_eq!((ovh.host(), ovh.port, ovh.path()), ("eu.api.ovh.com", 443, "/1.0"));
+        assert_eq!(
+            (ovh.host(), ovh.port, ovh.path()),
+            ("eu.api.ovh.com", 443, "/1.0")
+        );
         assert_eq!(ovh.to_string(), "https://eu.api.ovh.com/1.0");
         let local: ProviderEndpoint = "https://[::1]:8443".parse().unwrap();
-        assert_eq!((local.host(), local.host_and_port().as_str(), local.path()), ("::1", "[::1]:8443", ""));
-        for bad in
-            ["http://eu.api.ovh.com", "eu.api.ovh.com", "https://", "https://a@b/", "https://a/?b=c", ""]
-        {
+        assert_eq!(
+            (local.host(), local.host_and_port().as_str(), local.path()),
+            ("::1", "[::1]:8443", "")
+        );
+        for bad in [
+            "http://eu.api.ovh.com",
+            "eu.api.ovh.com",
+            "https://",
+            "https://a@b/",
+            "https://a/?b=c",
+            "",
+        ] {
             assert!(bad.parse::<ProviderEndpoint>().is_err(), "{bad}");
         }
     }

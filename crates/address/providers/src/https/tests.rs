@@ -15,7 +15,10 @@ async fn ask(
             Request::builder().method("POST"),
             "/move?a=b",
             "body",
-            SendOptions { until, ..SendOptions::within(timeout) },
+            SendOptions {
+                until,
+                ..SendOptions::within(timeout)
+            },
         )
         .await
 }
@@ -34,7 +37,10 @@ async fn sends_the_request_and_reads_the_whole_response() {
     assert_eq!((answer.status.as_u16(), answer.body.len()), (201, 3_000));
     assert_eq!(answer.headers["x-id"], "7");
     let request = &server.requests()[0];
-    assert_eq!((request.line().as_str(), request.body.as_str()), ("POST /1.0/move?a=b", "body"));
+    assert_eq!(
+        (request.line().as_str(), request.body.as_str()),
+        ("POST /1.0/move?a=b", "body")
+    );
     assert_eq!(request.header("host"), format!("localhost:{}", server.port));
 }
 
@@ -42,31 +48,50 @@ async fn sends_the_request_and_reads_the_whole_response() {
 async fn distinguishes_unsent_requests_from_lost_responses() {
     let server = StrictServer::start(|_| MockResponse::Nothing).await;
     let right = https(&server);
-    assert!(matches!(ask(&right, SOON, None).await, Err(HttpsError::Lost(_))));
+    assert!(matches!(
+        ask(&right, SOON, None).await,
+        Err(HttpsError::Lost(_))
+    ));
     let silent = StrictServer::start(|_| MockResponse::Silence).await;
     // On a busy machine, the timeout may pass during the handshake.
     let deadline = boot_now() + SOON;
     let lost = loop {
         match ask(&https(&silent), Duration::from_millis(500), None).await {
-            Err(HttpsError::NotSent(_)) if boot_now() < deadline && silent.requests().is_empty() => {}
+            Err(HttpsError::NotSent(_))
+                if boot_now() < deadline && silent.requests().is_empty() => {}
             result => break result,
         }
     };
-    assert!(matches!(&lost, Err(HttpsError::Lost(why)) if why.contains("within 500 ms")), "{lost:?}");
+    assert!(
+        matches!(&lost, Err(HttpsError::Lost(why)) if why.contains("within 500 ms")),
+        "{lost:?}"
+    );
 
     // No listener, an untrusted certificate, no TLS.
     let nobody: ProviderEndpoint = "https://localhost:1/1.0".parse().unwrap();
-    assert!(matches!(ask(&right.at(nobody), SOON, None).await, Err(HttpsError::NotSent(_))));
+    assert!(matches!(
+        ask(&right.at(nobody), SOON, None).await,
+        Err(HttpsError::NotSent(_))
+    ));
     let foreign_host = StrictServer::start(|_| MockResponse::Nothing).await;
-    let untrusted = HttpsClient::new(server.endpoint("/1.0"), Some(&foreign_host.authorities())).unwrap();
+    let untrusted =
+        HttpsClient::new(server.endpoint("/1.0"), Some(&foreign_host.authorities())).unwrap();
     let refused = ask(&untrusted, SOON, None).await;
-    assert!(matches!(&refused, Err(HttpsError::NotSent(why)) if why.contains("TLS")), "{refused:?}");
-    assert_eq!(server.requests().len(), 1, "an unsent message does not arrive");
+    assert!(
+        matches!(&refused, Err(HttpsError::NotSent(why)) if why.contains("TLS")),
+        "{refused:?}"
+    );
+    assert_eq!(
+        server.requests().len(),
+        1,
+        "an unsent message does not arrive"
+    );
 }
 
 #[tokio::test]
 async fn no_request_is_sent_after_the_deadline() {
-    let server = StrictServer::start(|_| MockResponse::Answer(200, String::new(), Vec::new())).await;
+    let server =
+        StrictServer::start(|_| MockResponse::Answer(200, String::new(), Vec::new())).await;
     let https = https(&server);
     let late = ask(&https, SOON, Some(boot_now())).await;
     assert!(
@@ -79,18 +104,25 @@ async fn no_request_is_sent_after_the_deadline() {
 
 #[tokio::test]
 async fn an_oversized_response_is_rejected() {
-    let server =
-        StrictServer::start(|_| MockResponse::Answer(200, "x".repeat(2 * ANSWER_BYTES_MAX), Vec::new()))
-            .await;
+    let server = StrictServer::start(|_| {
+        MockResponse::Answer(200, "x".repeat(2 * ANSWER_BYTES_MAX), Vec::new())
+    })
+    .await;
     let long = ask(&https(&server), SOON, None).await;
-    assert!(matches!(&long, Err(HttpsError::Lost(why)) if why.contains("length limit")), "{long:?}");
+    assert!(
+        matches!(&long, Err(HttpsError::Lost(why)) if why.contains("length limit")),
+        "{long:?}"
+    );
 }
 
 #[test]
 fn an_empty_ca_file_is_reported() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let endpoint: ProviderEndpoint = "https://localhost/".parse().unwrap();
-    let error = HttpsClient::new(endpoint, Some(file.path())).err().unwrap().to_string();
+    let error = HttpsClient::new(endpoint, Some(file.path()))
+        .err()
+        .unwrap()
+        .to_string();
     assert!(error.contains("no certificate in it"), "{error}");
     assert_eq!(segment("198.51.100.0/29 ä"), "198.51.100.0%2F29%20%C3%A4");
 }

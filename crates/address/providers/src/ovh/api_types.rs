@@ -42,7 +42,10 @@ impl Task {
 
     /// Whether the task has finished. An unknown status counts as unfinished.
     pub(super) fn has_ended(&self) -> bool {
-        matches!(&*self.status, "done" | "cancelled" | "customerError" | "ovhError")
+        matches!(
+            &*self.status,
+            "done" | "cancelled" | "customerError" | "ovhError"
+        )
     }
 
     /// Returns the time since the task's start; zero if that is unknown. `now` is in seconds since 1970.
@@ -86,7 +89,11 @@ impl MoveDestinations {
             &self.ip_loadbalancing,
             &self.hosting_reseller,
         ];
-        kinds.into_iter().flatten().flatten().any(|place| place.service.eq_ignore_ascii_case(service))
+        kinds
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|place| place.service.eq_ignore_ascii_case(service))
     }
 }
 
@@ -113,15 +120,23 @@ impl ErrorBody {
 
     /// The remedy for the operator, if one is known.
     pub(super) fn remedy(&self) -> Option<String> {
-        if let Some(actions) = self.details.as_ref().and_then(|details| details.unauthorized.as_deref()) {
-            return Some(format!("allow these actions in a policy of the service account: {actions}"));
+        if let Some(actions) = self
+            .details
+            .as_ref()
+            .and_then(|details| details.unauthorized.as_deref())
+        {
+            return Some(format!(
+                "allow these actions in a policy of the service account: {actions}"
+            ));
         }
         let remedy = match self.code() {
             "NOT_GRANTED_CALL" => "create a consumer key that may GET /ip/* and POST /ip/*/move",
             "INVALID_CREDENTIAL" | "NOT_CREDENTIAL" => {
                 "the consumer key is not confirmed, or has expired: create one with unlimited validity"
             }
-            "INVALID_KEY" => "the application key is unknown: check that it belongs to this endpoint",
+            "INVALID_KEY" => {
+                "the application key is unknown: check that it belongs to this endpoint"
+            }
             "INVALID_SIGNATURE" => {
                 "the application secret does not match the application key or the consumer key"
             }

@@ -4,7 +4,9 @@ use super::api_types::{AccessToken, ErrorBody};
 use super::credential::{Credential, findings};
 use super::signature::{ServerClockOffset, sign};
 use crate::budget::{Budget, Priority, RequestBudgets, wall_now};
-use crate::https::{HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, SendOptions, secret_header};
+use crate::https::{
+    HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, SendOptions, secret_header,
+};
 use crate::{RoutedError, SecretFile};
 use http::{Method, Request, StatusCode, header};
 use parking_lot::Mutex;
@@ -92,7 +94,13 @@ pub(super) enum CallError {
 
 impl CallError {
     pub(super) fn is_not_found(&self) -> bool {
-        matches!(self, Self::Said { status: StatusCode::NOT_FOUND, .. })
+        matches!(
+            self,
+            Self::Said {
+                status: StatusCode::NOT_FOUND,
+                ..
+            }
+        )
     }
 
     pub(super) const fn is_deferred(&self) -> bool {
@@ -100,7 +108,11 @@ impl CallError {
     }
 
     pub(super) fn code(&self) -> &str {
-        if let Self::Said { error_body, .. } = self { error_body.code() } else { "" }
+        if let Self::Said { error_body, .. } = self {
+            error_body.code()
+        } else {
+            ""
+        }
     }
 
     /// Whether a plain retry may succeed.
@@ -112,7 +124,13 @@ impl CallError {
     }
 
     fn is_rate_limit(&self) -> bool {
-        matches!(self, Self::Said { status: StatusCode::TOO_MANY_REQUESTS, .. })
+        matches!(
+            self,
+            Self::Said {
+                status: StatusCode::TOO_MANY_REQUESTS,
+                ..
+            }
+        )
     }
 }
 
@@ -120,15 +138,24 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoAnswer(why) => why.fmt(f),
-            Self::Said { status, error_body, query } => {
+            Self::Said {
+                status,
+                error_body,
+                query,
+            } => {
                 write!(f, "OVH answers {}", status.as_u16())?;
-                for part in [Some(error_body.code()), error_body.message.as_deref()].into_iter().flatten() {
+                for part in [Some(error_body.code()), error_body.message.as_deref()]
+                    .into_iter()
+                    .flatten()
+                {
                     if !part.is_empty() {
                         write!(f, ", {}", part.trim())?;
                     }
                 }
                 write!(f, " (query {query})")?;
-                error_body.remedy().map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
+                error_body
+                    .remedy()
+                    .map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
             }
             Self::NotUnderstood { why, query } => {
                 write!(f, "invalid response from OVH: {why} (query {query})")
@@ -148,8 +175,12 @@ impl From<CallError> for RoutedError {
     fn from(error: CallError) -> Self {
         match error {
             CallError::NoAnswer(why) => why.into(),
-            CallError::Said { status, .. } if status.is_client_error() => Self::Refused(error.to_string()),
-            CallError::Said { .. } | CallError::NotUnderstood { .. } => Self::Unanswered(error.to_string()),
+            CallError::Said { status, .. } if status.is_client_error() => {
+                Self::Refused(error.to_string())
+            }
+            CallError::Said { .. } | CallError::NotUnderstood { .. } => {
+                Self::Unanswered(error.to_string())
+            }
         }
     }
 }
@@ -171,12 +202,19 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(config: OvhClientConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
+    pub(super) fn new(
+        config: OvhClientConfig,
+        budgets: &RequestBudgets,
+    ) -> Result<Self, TlsSetupError> {
         // A consumer key is secret, so all keys of one application share a budget.
-        let (OvhLogin::Application { key: account, .. } | OvhLogin::ServiceAccount { id: account, .. }) =
-            &config.login;
+        let (OvhLogin::Application { key: account, .. }
+        | OvhLogin::ServiceAccount { id: account, .. }) = &config.login;
         Ok(Self {
-            budget: budgets.budget(format!("ovh {account}"), REQUESTS_PER_MINUTE, Duration::from_mins(1)),
+            budget: budgets.budget(
+                format!("ovh {account}"),
+                REQUESTS_PER_MINUTE,
+                Duration::from_mins(1),
+            ),
             https: HttpsClient::new(config.endpoint, config.authorities.as_deref())?,
             login: config.login,
             time: Mutex::default(),
@@ -186,13 +224,17 @@ impl Client {
 
     /// Returns OVH's time of day, or this host's if OVH's is unknown, in seconds since 1970.
     pub(super) fn now(&self) -> u64 {
-        self.time.lock().map_or_else(|| wall_now().0 / 1_000, ServerClockOffset::now)
+        self.time
+            .lock()
+            .map_or_else(|| wall_now().0 / 1_000, ServerClockOffset::now)
     }
 
     /// Returns the time of the last change of a secret file.
     pub(super) fn credentials_modified(&self) -> Option<SystemTime> {
         match &self.login {
-            OvhLogin::Application { secret, consumer, .. } => secret.modified().max(consumer.modified()),
+            OvhLogin::Application {
+                secret, consumer, ..
+            } => secret.modified().max(consumer.modified()),
             OvhLogin::ServiceAccount { secret, .. } => secret.modified(),
         }
     }
@@ -228,7 +270,14 @@ impl Client {
         loop {
             let rest = deadline.saturating_duration_since(Instant::now());
             let error = match self
-                .call(&Method::GET, path, String::new(), priority, rest.min(timeout / 2), None)
+                .call(
+                    &Method::GET,
+                    path,
+                    String::new(),
+                    priority,
+                    rest.min(timeout / 2),
+                    None,
+                )
                 .await
             {
                 Ok(response) => return Ok(response),
@@ -257,7 +306,16 @@ impl Client {
         until: BootTime,
     ) -> Result<(T, String), CallError> {
         let timeout = until.since(boot_now());
-        let called = self.call(&Method::POST, path, body, Priority::Move, timeout, Some(until)).await;
+        let called = self
+            .call(
+                &Method::POST,
+                path,
+                body,
+                Priority::Move,
+                timeout,
+                Some(until),
+            )
+            .await;
         let called = called.and_then(|(answer, query)| parse_body(&answer, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
@@ -282,7 +340,9 @@ impl Client {
             let called = if method == Method::GET {
                 self.get(path, priority, READ_TIMEOUT).await
             } else {
-                let called = self.call(method, path, body.to_owned(), priority, READ_TIMEOUT, None).await;
+                let called = self
+                    .call(method, path, body.to_owned(), priority, READ_TIMEOUT, None)
+                    .await;
                 called.inspect_err(|error| {
                     self.renew_after(error);
                 })
@@ -294,7 +354,10 @@ impl Client {
                     }
                     return parse_body(&response, query).map(|(value, _)| value);
                 }
-                Err(error) if (error.is_deferred() || error.is_rate_limit()) && Instant::now() < deadline => {
+                Err(error)
+                    if (error.is_deferred() || error.is_rate_limit())
+                        && Instant::now() < deadline =>
+                {
                     sleep(BUDGET_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
@@ -307,7 +370,10 @@ impl Client {
         if matches!(self.login, OvhLogin::ServiceAccount { .. }) {
             return Some(Vec::new()); // it never expires, and its permissions show only in use
         }
-        match self.check::<Credential>("/auth/currentCredential", Priority::Awaited).await {
+        match self
+            .check::<Credential>("/auth/currentCredential", Priority::Awaited)
+            .await
+        {
             Ok(credential) => Some(findings(&credential, moves, self.now())),
             Err(error) if error.is_deferred() => None,
             // Not every key may read its own details. Other checks reveal its permissions.
@@ -346,7 +412,11 @@ impl Client {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         match &self.login {
-            OvhLogin::Application { key, secret, consumer } => {
+            OvhLogin::Application {
+                key,
+                secret,
+                consumer,
+            } => {
                 let read = |secret: Result<String, String>| secret.map_err(HttpsError::NotSent);
                 let (secret, consumer) = (read(secret.read().await)?, read(consumer.read().await)?);
                 let timestamp = self.server_clock(rest()).await?.now();
@@ -360,17 +430,28 @@ impl Client {
             }
             OvhLogin::ServiceAccount { id, secret, tokens } => {
                 let token = self.token(id, secret, tokens, rest()).await?;
-                request = request.header(header::AUTHORIZATION, secret_header(&format!("Bearer {token}"))?);
+                request = request.header(
+                    header::AUTHORIZATION,
+                    secret_header(&format!("Bearer {token}"))?,
+                );
             }
         }
-        let options = SendOptions { until, ..SendOptions::within(rest()) }.counted(&self.budget, priority);
+        let options = SendOptions {
+            until,
+            ..SendOptions::within(rest())
+        }
+        .counted(&self.budget, priority);
         let answer = self.https.send(request, path, body, options).await?;
         let query = query(&answer);
         let error = refusal(&answer, &query);
         if error.as_ref().is_some_and(CallError::is_rate_limit) {
-            let retry_after =
-                answer.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-            let pause = retry_after.map_or(RATE_LIMITED_FOR, Duration::from_secs).min(RATE_LIMITED_MAX);
+            let retry_after = answer
+                .headers
+                .get(header::RETRY_AFTER)
+                .and_then(|value| value.to_str().ok()?.parse().ok());
+            let pause = retry_after
+                .map_or(RATE_LIMITED_FOR, Duration::from_secs)
+                .min(RATE_LIMITED_MAX);
             self.budget.pause(pause);
         }
         error.map_or(Ok((answer, query)), Err)
@@ -389,7 +470,9 @@ impl Client {
             .map_err(not_sent)?;
         let query = query(&answer);
         if let Some(error) = refusal(&answer, &query) {
-            return Err(HttpsError::NotSent(format!("cannot read OVH's server time: {error}")).into());
+            return Err(
+                HttpsError::NotSent(format!("cannot read OVH's server time: {error}")).into(),
+            );
         }
         let (seconds, _) =
             parse_body(&answer, query).map_err(|error| HttpsError::NotSent(error.to_string()))?;
@@ -405,7 +488,11 @@ impl Client {
         tokens: &ProviderEndpoint,
         timeout: Duration,
     ) -> Result<String, CallError> {
-        let known = self.bearer.lock().clone().filter(|bearer| Instant::now() < bearer.until);
+        let known = self
+            .bearer
+            .lock()
+            .clone()
+            .filter(|bearer| Instant::now() < bearer.until);
         if let Some(bearer) = known {
             return Ok(bearer.token);
         }
@@ -433,10 +520,14 @@ impl Client {
             );
             return Err(HttpsError::NotSent(why).into());
         }
-        let given: AccessToken = serde_json::from_slice(&answer.body)
-            .map_err(|_| HttpsError::NotSent(format!("{tokens} returned an invalid token response")))?;
+        let given: AccessToken = serde_json::from_slice(&answer.body).map_err(|_| {
+            HttpsError::NotSent(format!("{tokens} returned an invalid token response"))
+        })?;
         let process = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_SPARE);
-        let bearer = Bearer { token: given.access_token.clone(), until: Instant::now() + process };
+        let bearer = Bearer {
+            token: given.access_token.clone(),
+            until: Instant::now() + process,
+        };
         *self.bearer.lock() = Some(bearer);
         Ok(given.access_token)
     }
@@ -451,7 +542,10 @@ fn not_sent(error: HttpsError) -> HttpsError {
 }
 
 fn query(answer: &HttpResponse) -> String {
-    let id = answer.headers.get("x-ovh-queryid").and_then(|id| id.to_str().ok());
+    let id = answer
+        .headers
+        .get("x-ovh-queryid")
+        .and_then(|id| id.to_str().ok());
     id.unwrap_or("id unknown").chars().take(80).collect()
 }
 
@@ -463,9 +557,15 @@ fn refusal(answer: &HttpResponse, query: &str) -> Option<CallError> {
     })
 }
 
-fn parse_body<T: DeserializeOwned>(answer: &HttpResponse, query: String) -> Result<(T, String), CallError> {
+fn parse_body<T: DeserializeOwned>(
+    answer: &HttpResponse,
+    query: String,
+) -> Result<(T, String), CallError> {
     match serde_json::from_slice(&answer.body) {
         Ok(value) => Ok((value, query)),
-        Err(error) => Err(CallError::NotUnderstood { why: error.to_string(), query }),
+        Err(error) => Err(CallError::NotUnderstood {
+            why: error.to_string(),
+            query,
+        }),
     }
 }

@@ -27,8 +27,14 @@ struct Rule {
 /// move call; `now` is in seconds since 1970.
 pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<String> {
     let mut findings = Vec::new();
-    if let Some(status) = credential.status.as_deref().filter(|status| *status != "validated") {
-        findings.push(format!("the OVH consumer key is `{status}`: confirm it, or create a new one"));
+    if let Some(status) = credential
+        .status
+        .as_deref()
+        .filter(|status| *status != "validated")
+    {
+        findings.push(format!(
+            "the OVH consumer key is `{status}`: confirm it, or create a new one"
+        ));
     }
     if let Some(text) = &credential.expiration {
         match seconds(text) {
@@ -45,10 +51,13 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
         }
     }
     let plain = moves.replace("%2F", "/");
-    let may = |rule: &Rule| rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain));
+    let may = |rule: &Rule| {
+        rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain))
+    };
     if !credential.rules.is_empty() && !credential.rules.iter().any(may) {
-        findings
-            .push(format!("the OVH consumer key may not POST {plain}: create one that may POST /ip/*/move"));
+        findings.push(format!(
+            "the OVH consumer key may not POST {plain}: create one that may POST /ip/*/move"
+        ));
     }
     findings
 }
@@ -56,7 +65,9 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
 /// Whether a path matches a rule, in which `*` is a wildcard.
 fn fits(rule: &str, path: &str) -> bool {
     let mut parts = rule.split('*');
-    let Some(mut rest) = parts.next().and_then(|first| path.strip_prefix(first)) else { return false };
+    let Some(mut rest) = parts.next().and_then(|first| path.strip_prefix(first)) else {
+        return false;
+    };
     let mut parts = parts.peekable();
     if parts.peek().is_none() {
         return rest.is_empty();
@@ -65,7 +76,9 @@ fn fits(rule: &str, path: &str) -> bool {
         if parts.peek().is_none() {
             return rest.ends_with(part);
         }
-        let Some(at) = rest.find(part) else { return false };
+        let Some(at) = rest.find(part) else {
+            return false;
+        };
         rest = &rest[at + part.len()..];
     }
     true
@@ -74,7 +87,11 @@ fn fits(rule: &str, path: &str) -> bool {
 /// Parses a time such as `2026-01-01T00:00:00+01:00` into seconds since 1970.
 pub(super) fn seconds(text: &str) -> Option<u64> {
     let (local, zone) = (text.get(..19)?, text.get(19..)?);
-    let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs();
+    let local = humantime::parse_rfc3339_weak(local)
+        .ok()?
+        .duration_since(UNIX_EPOCH)
+        .ok()?
+        .as_secs();
     let zone = zone.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());
     if zone.is_empty() || zone == "Z" {
         return Some(local);
@@ -102,9 +119,13 @@ mod tests {
         assert_eq!(seconds("1970-01-01T23:30:00-00:30"), Some(86_400));
         assert_eq!(seconds("1970-01-02T00:00:00.123Z"), Some(86_400));
         assert_eq!(seconds("1970-01-02T00:00:00"), Some(86_400));
-        for bad in
-            ["", "tomorrow", "1970-01-02T00:00:00+1", "1970-01-01T00:00:00+01:00", "1970-13-01T00:00:00Z"]
-        {
+        for bad in [
+            "",
+            "tomorrow",
+            "1970-01-02T00:00:00+1",
+            "1970-01-01T00:00:00+01:00",
+            "1970-13-01T00:00:00Z",
+        ] {
             assert_eq!(seconds(bad), None, "{bad}");
         }
     }
@@ -115,7 +136,14 @@ mod tests {
         for rule in ["/*", "/ip/*", "/ip/*/move", "*", path, "/ip/*%2F*/move"] {
             assert!(fits(rule, path), "{rule}");
         }
-        for rule in ["", "/ip", "/ip/*/task", "/dedicated/*", "/ip/*/move/x", "/ip/*/move*y"] {
+        for rule in [
+            "",
+            "/ip",
+            "/ip/*/task",
+            "/dedicated/*",
+            "/ip/*/move/x",
+            "/ip/*/move*y",
+        ] {
             assert!(!fits(rule, path), "{rule}");
         }
     }
@@ -134,12 +162,21 @@ mod tests {
         let soon = check(
             serde_json::json!({ "status": "validated", "expiration": "1970-01-03T00:00:00Z", "rules": rules }),
         );
-        assert!(soon[0].contains("expires in 24 hours") && soon.len() == 1, "{soon:?}");
+        assert!(
+            soon[0].contains("expires in 24 hours") && soon.len() == 1,
+            "{soon:?}"
+        );
         let over = check(
             serde_json::json!({ "status": "expired", "expiration": "1970-01-01T12:00:00Z", "rules": rules }),
         );
-        assert!(over[0].contains("`expired`") && over[1].contains("has expired"), "{over:?}");
+        assert!(
+            over[0].contains("`expired`") && over[1].contains("has expired"),
+            "{over:?}"
+        );
         let reads = check(serde_json::json!({ "rules": [{ "method": "GET", "path": "/*" }] }));
-        assert!(reads[0].contains("may not POST /ip/198.51.100.7/32/move"), "{reads:?}");
+        assert!(
+            reads[0].contains("may not POST /ip/198.51.100.7/32/move"),
+            "{reads:?}"
+        );
     }
 }

@@ -13,8 +13,12 @@ use std::collections::BTreeSet;
 /// Time to live of a record, in seconds. It is OVH's minimum.
 const TTL: u32 = 60;
 /// Error codes of credentials that are valid for no request at all.
-const INVALID_CREDENTIALS: [&str; 4] =
-    ["INVALID_CREDENTIAL", "NOT_CREDENTIAL", "INVALID_KEY", "INVALID_SIGNATURE"];
+const INVALID_CREDENTIALS: [&str; 4] = [
+    "INVALID_CREDENTIAL",
+    "NOT_CREDENTIAL",
+    "INVALID_KEY",
+    "INVALID_SIGNATURE",
+];
 /// The remedy for a missing permission.
 const GRANT: &str = "grant the credentials GET, POST and DELETE on /domain/zone/ZONE/*";
 
@@ -53,7 +57,10 @@ fn describe(error: &CallError) -> String {
 }
 
 fn failed(name: &str, error: &CallError) -> String {
-    format!("the TXT record `{name}` cannot be changed: {}", describe(error))
+    format!(
+        "the TXT record `{name}` cannot be changed: {}",
+        describe(error)
+    )
 }
 
 impl OvhClient {
@@ -70,7 +77,12 @@ impl OvhClient {
         }
         for zone in &zones.edited {
             let published = self.send(&Method::POST, &zone_path(zone, "refresh")).await;
-            let failed = |error| format!("the DNS zone `{zone}` cannot be published: {}", describe(&error));
+            let failed = |error| {
+                format!(
+                    "the DNS zone `{zone}` cannot be published: {}",
+                    describe(&error)
+                )
+            };
             result = result.and(published.map_err(failed));
         }
         result
@@ -79,12 +91,21 @@ impl OvhClient {
     async fn add(&self, name: &str, value: &str, zones: &mut Zones) -> Result<(), String> {
         let (subdomain, zone, ids) = self.find(name, value, zones).await?;
         if ids.is_empty() {
-            let body = json!({ "fieldType": "TXT", "subDomain": subdomain, "target": value, "ttl": TTL });
+            let body =
+                json!({ "fieldType": "TXT", "subDomain": subdomain, "target": value, "ttl": TTL });
             let (path, body) = (zone_path(zone, "record"), body.to_string());
-            let record = self.client.background::<Record>(&Method::POST, &path, &body).await;
+            let record = self
+                .client
+                .background::<Record>(&Method::POST, &path, &body)
+                .await;
             let id = record.map_err(|error| failed(name, &error))?.id;
-            let created = CreatedRecord { zone: zone.to_owned(), id };
-            self.created.lock().insert((name.to_owned(), value.to_owned()), created);
+            let created = CreatedRecord {
+                zone: zone.to_owned(),
+                id,
+            };
+            self.created
+                .lock()
+                .insert((name.to_owned(), value.to_owned()), created);
         }
         // An earlier attempt may have created the record without publishing it.
         zones.edited.insert(zone.to_owned());
@@ -92,14 +113,23 @@ impl OvhClient {
     }
 
     async fn remove(&self, name: &str, value: &str, zones: &mut Zones) -> Result<(), String> {
-        let created = self.created.lock().remove(&(name.to_owned(), value.to_owned()));
+        let created = self
+            .created
+            .lock()
+            .remove(&(name.to_owned(), value.to_owned()));
         let (zone, ids) = match created {
             Some(CreatedRecord { zone, id }) => (zone, vec![id]),
-            None => self.find(name, value, zones).await.map(|(_, zone, ids)| (zone.to_owned(), ids))?,
+            None => self
+                .find(name, value, zones)
+                .await
+                .map(|(_, zone, ids)| (zone.to_owned(), ids))?,
         };
         zones.edited.insert(zone.clone());
         for id in ids {
-            match self.send(&Method::DELETE, &zone_path(&zone, &format!("record/{id}"))).await {
+            match self
+                .send(&Method::DELETE, &zone_path(&zone, &format!("record/{id}")))
+                .await
+            {
                 Err(error) if !error.is_not_found() => return Err(failed(name, &error)),
                 Ok(()) | Err(_) => {}
             }
@@ -122,16 +152,22 @@ impl OvhClient {
             if !zone.contains('.') || zones.absent.contains(zone) {
                 continue;
             }
-            let path = zone_path(zone, &format!("record?fieldType=TXT&subDomain={}", segment(subdomain)));
+            let path = zone_path(
+                zone,
+                &format!("record?fieldType=TXT&subDomain={}", segment(subdomain)),
+            );
             match self.client.background(&Method::GET, &path, "").await {
                 Ok(ids) => {
                     let ids = self.with_value(zone, ids, value).await;
                     return Ok((subdomain, zone, ids.map_err(|error| failed(name, &error))?));
                 }
                 Err(error) if error.is_not_found() => {}
-                Err(error @ CallError::Said { status: StatusCode::FORBIDDEN, .. })
-                    if !INVALID_CREDENTIALS.contains(&error.code()) =>
-                {
+                Err(
+                    error @ CallError::Said {
+                        status: StatusCode::FORBIDDEN,
+                        ..
+                    },
+                ) if !INVALID_CREDENTIALS.contains(&error.code()) => {
                     denial = Some(error);
                 }
                 Err(error) => return Err(failed(name, &error)),
@@ -146,7 +182,12 @@ impl OvhClient {
     }
 
     /// Returns those of the records that have the value.
-    async fn with_value(&self, zone: &str, ids: Vec<u64>, value: &str) -> Result<Vec<u64>, CallError> {
+    async fn with_value(
+        &self,
+        zone: &str,
+        ids: Vec<u64>,
+        value: &str,
+    ) -> Result<Vec<u64>, CallError> {
         let mut found = Vec::new();
         for id in ids {
             let path = zone_path(zone, &format!("record/{id}"));
@@ -158,7 +199,10 @@ impl OvhClient {
 
     /// Sends a request without a body, and ignores the body of its response.
     async fn send(&self, method: &Method, path: &str) -> Result<(), CallError> {
-        self.client.background::<IgnoredAny>(method, path, "").await.map(drop)
+        self.client
+            .background::<IgnoredAny>(method, path, "")
+            .await
+            .map(drop)
     }
 }
 

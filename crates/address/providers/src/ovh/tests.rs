@@ -42,7 +42,12 @@ struct MockApi {
 
 impl MockApi {
     fn answer(&self, request: &RecordedRequest) -> MockResponse {
-        let time = NOW + if self.is_ahead.load(Ordering::Relaxed) { 3_600 } else { 0 };
+        let time = NOW
+            + if self.is_ahead.load(Ordering::Relaxed) {
+                3_600
+            } else {
+                0
+            };
         if request.path == "/1.0/auth/time" {
             return json_response(200, &json!(time));
         }
@@ -91,8 +96,12 @@ impl MockApi {
 
 /// Returns the API's error response if the call is not signed correctly.
 fn signature_error(request: &RecordedRequest, time: u64) -> Option<MockResponse> {
-    let refuses =
-        |status, code: &str| Some(json_response(status, &json!({ "errorCode": code, "message": "no" })));
+    let refuses = |status, code: &str| {
+        Some(json_response(
+            status,
+            &json!({ "errorCode": code, "message": "no" }),
+        ))
+    };
     if request.header("x-ovh-application") != "AK" {
         return refuses(403, "INVALID_KEY");
     }
@@ -102,7 +111,11 @@ fn signature_error(request: &RecordedRequest, time: u64) -> Option<MockResponse>
     }
     let url = format!("https://{}{}", request.header("host"), request.path);
     let signature = sign("AS", "CK", &request.method, &url, &request.body, timestamp);
-    if request.header("x-ovh-signature") == signature { None } else { refuses(400, "INVALID_SIGNATURE") }
+    if request.header("x-ovh-signature") == signature {
+        None
+    } else {
+        refuses(400, "INVALID_SIGNATURE")
+    }
 }
 
 struct Fixture {
@@ -121,36 +134,67 @@ async fn fixture() -> Fixture {
         consumer: server.secret("consumer", "CK\n"),
     };
     let api = route(&server, login);
-    Fixture { contract, server, api }
+    Fixture {
+        contract,
+        server,
+        api,
+    }
 }
 
 fn route(server: &StrictServer, login: OvhLogin) -> Arc<dyn RoutedApi> {
-    let config =
-        OvhClientConfig { endpoint: server.endpoint("/1.0"), authorities: Some(server.authorities()), login };
+    let config = OvhClientConfig {
+        endpoint: server.endpoint("/1.0"),
+        authorities: Some(server.authorities()),
+        login,
+    };
     OvhClient::new(config, &RequestBudgets::default())
         .unwrap()
-        .route(destination("198.51.100.7", &["ns1.example.eu", "ns2.example.eu"]))
+        .route(destination(
+            "198.51.100.7",
+            &["ns1.example.eu", "ns2.example.eu"],
+        ))
 }
 
 #[tokio::test]
 async fn reports_the_routing_and_is_busy_during_a_task() {
     let set = fixture().await;
-    let seen = |to: Option<u64>, busy| Ok(Routing { to: to.map(NodeId), busy });
+    let seen = |to: Option<u64>, busy| {
+        Ok(Routing {
+            to: to.map(NodeId),
+            busy,
+        })
+    };
     assert_eq!(set.api.routing().await, seen(None, false), "parked");
     *set.contract.routed_to.lock() = Some("ns3.example.eu");
-    assert_eq!(set.api.routing().await, seen(None, false), "at a server that is no node's");
+    assert_eq!(
+        set.api.routing().await,
+        seen(None, false),
+        "at a server that is no node's"
+    );
     *set.contract.routed_to.lock() = Some("ns1.example.eu");
     for status in ["init", "todo", "doing", "something new"] {
         *set.contract.tasks.lock() = vec![(1, "done"), (2, status)];
         assert_eq!(set.api.routing().await, seen(Some(1), true), "{status}");
     }
-    assert_eq!(set.server.lines().iter().filter(|line| line.ends_with("/auth/time")).count(), 1);
+    assert_eq!(
+        set.server
+            .lines()
+            .iter()
+            .filter(|line| line.ends_with("/auth/time"))
+            .count(),
+        1
+    );
 }
 
 #[tokio::test]
 async fn an_ended_task_is_read_once() {
     let set = fixture().await;
-    let seen = |to: Option<u64>, busy| Ok(Routing { to: to.map(NodeId), busy });
+    let seen = |to: Option<u64>, busy| {
+        Ok(Routing {
+            to: to.map(NodeId),
+            busy,
+        })
+    };
     *set.contract.routed_to.lock() = Some("ns1.example.eu");
     for (task, status) in (3..).zip(["done", "cancelled", "customerError", "ovhError"]) {
         *set.contract.tasks.lock() = vec![(1, "done"), (task, status)];
@@ -161,7 +205,10 @@ async fn an_ended_task_is_read_once() {
     let requests = set.server.lines().split_off(before);
     assert_eq!(
         requests,
-        [format!("GET {IP}/task?function={MOVES}"), format!("GET {IP}")],
+        [
+            format!("GET {IP}/task?function={MOVES}"),
+            format!("GET {IP}")
+        ],
         "ended tasks are known"
     );
 }
@@ -171,17 +218,26 @@ async fn a_call_counts_as_busy_until_its_task_was_seen_to_end() {
     let set = fixture().await;
     *set.contract.routed_to.lock() = Some("ns1.example.eu");
     assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()));
-    assert!(set.api.routing().await.unwrap().busy, "its task is not shown yet");
+    assert!(
+        set.api.routing().await.unwrap().busy,
+        "its task is not shown yet"
+    );
     *set.contract.tasks.lock() = vec![(123_456, "doing")];
     assert!(set.api.routing().await.unwrap().busy);
     *set.contract.tasks.lock() = vec![(123_456, "ovhError")];
     assert_eq!(
         set.api.routing().await,
-        Ok(Routing { to: Some(NodeId(1)), busy: false }),
+        Ok(Routing {
+            to: Some(NodeId(1)),
+            busy: false
+        }),
         "the call had no effect"
     );
     let unknown = set.api.route(&provider_call(9), soon()).await;
-    assert!(matches!(&unknown, Err(RoutedError::Refused(why)) if why.contains("node 9")), "{unknown:?}");
+    assert!(
+        matches!(&unknown, Err(RoutedError::Refused(why)) if why.contains("node 9")),
+        "{unknown:?}"
+    );
 }
 
 #[tokio::test]
@@ -201,9 +257,11 @@ async fn only_a_rejection_proves_no_change() {
         (460, "EXPIRED"),
     ];
     for (status, code) in documented {
-        let error_body =
-            json!({ "class": "Client::X", "errorCode": code, "httpCode": status, "message": "This is why" });
-        set.contract.instead.lock().push(json_response(status, &error_body));
+        let error_body = json!({ "class": "Client::X", "errorCode": code, "httpCode": status, "message": "This is why" });
+        set.contract
+            .instead
+            .lock()
+            .push(json_response(status, &error_body));
         let Err(RoutedError::Refused(why)) = set.api.route(&provider_call(2), soon()).await else {
             panic!("{status}")
         };
@@ -219,31 +277,60 @@ async fn only_a_rejection_proves_no_change() {
     ];
     for response in maybe {
         set.contract.instead.lock().push(response);
-        assert!(matches!(set.api.route(&provider_call(2), soon()).await, Err(RoutedError::Unanswered(_))));
+        assert!(matches!(
+            set.api.route(&provider_call(2), soon()).await,
+            Err(RoutedError::Unanswered(_))
+        ));
         assert!(set.contract.instead.lock().is_empty());
     }
-    let calls = set.server.lines().iter().filter(|line| line.starts_with("POST")).count();
-    assert_eq!(calls, documented.len() + 4, "a mutating call is never repeated");
+    let calls = set
+        .server
+        .lines()
+        .iter()
+        .filter(|line| line.starts_with("POST"))
+        .count();
+    assert_eq!(
+        calls,
+        documented.len() + 4,
+        "a mutating call is never repeated"
+    );
 }
 
 #[tokio::test]
 async fn no_call_is_made_after_the_deadline() {
     let set = fixture().await;
     set.api.routing().await.unwrap();
-    assert!(matches!(set.api.route(&provider_call(2), boot_now()).await, Err(RoutedError::Refused(_))));
-    assert!(set.server.lines().iter().all(|line| line.starts_with("GET")));
-    assert!(!set.api.routing().await.unwrap().busy, "the call has no effect");
+    assert!(matches!(
+        set.api.route(&provider_call(2), boot_now()).await,
+        Err(RoutedError::Refused(_))
+    ));
+    assert!(
+        set.server
+            .lines()
+            .iter()
+            .all(|line| line.starts_with("GET"))
+    );
+    assert!(
+        !set.api.routing().await.unwrap().busy,
+        "the call has no effect"
+    );
 }
 
 #[tokio::test]
 async fn reads_are_retried_only_after_transient_errors() {
     let set = fixture().await;
-    set.contract.instead.lock().extend([MockResponse::Nothing, json_response(502, &json!({}))]);
+    set.contract
+        .instead
+        .lock()
+        .extend([MockResponse::Nothing, json_response(502, &json!({}))]);
     assert!(set.api.routing().await.is_ok());
     assert!(set.contract.instead.lock().is_empty());
 
     let before = set.server.requests().len();
-    set.contract.instead.lock().push(json_response(403, &json!({ "errorCode": "INVALID_CREDENTIAL" })));
+    set.contract.instead.lock().push(json_response(
+        403,
+        &json!({ "errorCode": "INVALID_CREDENTIAL" }),
+    ));
     let refused = set.api.routing().await.unwrap_err().to_string();
     assert!(refused.contains("unlimited validity"), "{refused}");
     assert_eq!(set.server.requests().len(), before + 1);
@@ -253,11 +340,27 @@ async fn reads_are_retried_only_after_transient_errors() {
 async fn retry_after_pauses_every_kind_of_request() {
     let set = fixture().await;
     let pause = vec![("retry-after", "60".to_owned())];
-    set.contract.instead.lock().push(MockResponse::Answer(429, String::new(), pause));
-    assert!(matches!(set.api.routing().await, Err(RoutedError::Refused(_))));
+    set.contract
+        .instead
+        .lock()
+        .push(MockResponse::Answer(429, String::new(), pause));
+    assert!(matches!(
+        set.api.routing().await,
+        Err(RoutedError::Refused(_))
+    ));
     let before = set.server.requests().len();
-    assert!(set.api.routing().await.unwrap_err().to_string().contains("no request for 6"));
-    assert!(matches!(set.api.route(&provider_call(2), soon()).await, Err(RoutedError::Deferred(_))));
+    assert!(
+        set.api
+            .routing()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("no request for 6")
+    );
+    assert!(matches!(
+        set.api.route(&provider_call(2), soon()).await,
+        Err(RoutedError::Deferred(_))
+    ));
     assert_eq!(set.api.preflight_check().await, None);
     assert_eq!(set.server.requests().len(), before);
 }
@@ -277,14 +380,27 @@ async fn following_a_move_reads_only_its_task() {
     let call = provider_call(2);
     set.api.route(&call, soon()).await.unwrap();
     let before = set.server.lines().len();
-    assert_eq!(set.api.follow_move(call.id).await, Ok(None), "its task is not shown yet");
+    assert_eq!(
+        set.api.follow_move(call.id).await,
+        Ok(None),
+        "its task is not shown yet"
+    );
     *set.contract.tasks.lock() = vec![(123_456, "doing")];
     assert_eq!(set.api.follow_move(call.id).await, Ok(None));
     *set.contract.tasks.lock() = vec![(123_456, "done")];
     *set.contract.routed_to.lock() = Some("ns2.example.eu");
-    assert_eq!(set.api.follow_move(call.id).await, Ok(Some(Routing { to: Some(NodeId(2)), busy: false })));
+    assert_eq!(
+        set.api.follow_move(call.id).await,
+        Ok(Some(Routing {
+            to: Some(NodeId(2)),
+            busy: false
+        }))
+    );
     let task = format!("GET {IP}/task/123456");
-    assert_eq!(set.server.lines()[before..], [task.clone(), task.clone(), task, format!("GET {IP}")]);
+    assert_eq!(
+        set.server.lines()[before..],
+        [task.clone(), task.clone(), task, format!("GET {IP}")]
+    );
 }
 
 #[tokio::test]
@@ -302,7 +418,12 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
     set.api.routing().await.unwrap();
     set.contract.is_ahead.store(true, Ordering::Relaxed);
     assert!(set.api.routing().await.is_ok());
-    let times = set.server.lines().iter().filter(|line| line.ends_with("/auth/time")).count();
+    let times = set
+        .server
+        .lines()
+        .iter()
+        .filter(|line| line.ends_with("/auth/time"))
+        .count();
     assert_eq!(times, 2);
     set.contract.is_ahead.store(false, Ordering::Relaxed);
     let refused = set.api.route(&provider_call(2), soon()).await;
@@ -310,7 +431,11 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
         matches!(&refused, Err(RoutedError::Refused(why)) if why.contains("QUERY_TIME_OUT")),
         "{refused:?}"
     );
-    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()), "the next call");
+    assert_eq!(
+        set.api.route(&provider_call(2), soon()).await,
+        Ok(()),
+        "the next call"
+    );
 }
 
 #[tokio::test]
@@ -318,10 +443,19 @@ async fn preflight_finds_obstacles_to_a_move() {
     let set = fixture().await;
     *set.contract.routed_to.lock() = Some("ns1.example.eu");
     let found = set.api.preflight_check().await.unwrap();
-    assert!(found.len() == 1 && found[0].contains("move to ns2.example.eu (node-2)"), "{found:?}");
-    set.contract.instead.lock().push(json_response(403, &json!({ "errorCode": "NOT_GRANTED_CALL" })));
+    assert!(
+        found.len() == 1 && found[0].contains("move to ns2.example.eu (node-2)"),
+        "{found:?}"
+    );
+    set.contract.instead.lock().push(json_response(
+        403,
+        &json!({ "errorCode": "NOT_GRANTED_CALL" }),
+    ));
     let found = set.api.preflight_check().await.unwrap();
-    assert!(found.len() == 1 && found[0].contains("may GET /ip/*"), "{found:?}");
+    assert!(
+        found.len() == 1 && found[0].contains("may GET /ip/*"),
+        "{found:?}"
+    );
 }
 
 #[tokio::test]

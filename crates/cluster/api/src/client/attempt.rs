@@ -31,26 +31,43 @@ pub(super) struct SentChange {
 
 impl AttemptChannel {
     pub(super) fn new(channel: Channel) -> Self {
-        Self { channel, sent: Arc::default() }
+        Self {
+            channel,
+            sent: Arc::default(),
+        }
     }
 
     /// Returns the change that was sent. Reads, plans and dry runs are no changes.
     pub(super) fn sent_change(&self) -> Option<SentChange> {
         let (at, path, frame) = self.sent.get()?;
         let request = method(path)
-            .and_then(|method| DynamicMessage::decode(method.input(), frame.get(PREFIX_BYTES..)?).ok())
+            .and_then(|method| {
+                DynamicMessage::decode(method.input(), frame.get(PREFIX_BYTES..)?).ok()
+            })
             .map(Value::Message);
         let field = |names: &[&str]| {
-            let child =
-                |value: Value, name: &&str| Some(value.as_message()?.get_field_by_name(name)?.into_owned());
+            let child = |value: Value, name: &&str| {
+                Some(value.as_message()?.get_field_by_name(name)?.into_owned())
+            };
             names.iter().try_fold(request.clone()?, child)
         };
-        let previews: [&[&str]; 3] = [&["dry_run"], &["mutation", "dry_run"], &["move", "plan_only"]];
-        if previews.into_iter().any(|names| field(names) == Some(Value::Bool(true))) {
+        let previews: [&[&str]; 3] = [
+            &["dry_run"],
+            &["mutation", "dry_run"],
+            &["move", "plan_only"],
+        ];
+        if previews
+            .into_iter()
+            .any(|names| field(names) == Some(Value::Bool(true)))
+        {
             return None;
         }
-        let request_id = field(&["mutation", "request_id"]).and_then(|id| Some(id.as_str()?.to_owned()));
-        Some(SentChange { at: *at, request_id: request_id.filter(|id| !id.is_empty()) })
+        let request_id =
+            field(&["mutation", "request_id"]).and_then(|id| Some(id.as_str()?.to_owned()));
+        Some(SentChange {
+            at: *at,
+            request_id: request_id.filter(|id| !id.is_empty()),
+        })
     }
 }
 
@@ -71,7 +88,11 @@ impl Service<Request<Body>> for AttemptChannel {
         self.channel.call(request.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 sent.get_or_init(|| {
-                    (Instant::now(), path.clone(), frame.data_ref().cloned().unwrap_or_default())
+                    (
+                        Instant::now(),
+                        path.clone(),
+                        frame.data_ref().cloned().unwrap_or_default(),
+                    )
                 });
                 frame
             }))

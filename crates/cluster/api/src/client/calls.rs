@@ -5,7 +5,8 @@ use crate::error::{ApiError, ErrorReason};
 use crate::raw::random_id;
 use crate::v1::{
     self, cluster_service_client::ClusterServiceClient, drill_service_client::DrillServiceClient,
-    maintenance_service_client::MaintenanceServiceClient, membership_service_client::MembershipServiceClient,
+    maintenance_service_client::MaintenanceServiceClient,
+    membership_service_client::MembershipServiceClient,
     operation_service_client::OperationServiceClient, session_service_client::SessionServiceClient,
 };
 use futures_util::future::join_all;
@@ -45,8 +46,12 @@ pub struct MoveReceipt {
 impl Client {
     /// Returns the state, with the consistency level of this client.
     pub async fn state(&self) -> Result<v1::GetStateResponse, ApiError> {
-        let request = v1::GetStateRequest { consistency: self.inner.consistency.into() };
-        call!(self, ClusterServiceClient, get_state, request).await.inspect(|response| self.learn(response))
+        let request = v1::GetStateRequest {
+            consistency: self.inner.consistency.into(),
+        };
+        call!(self, ClusterServiceClient, get_state, request)
+            .await
+            .inspect(|response| self.learn(response))
     }
 
     /// Returns the members, as soon as a new leader knows which of them are heard.
@@ -55,7 +60,8 @@ impl Client {
         loop {
             let health = self.state().await?.health.unwrap_or_default();
             let is_from_leader = health.leader == Some(health.node);
-            let awaits_reports = is_from_leader && health.members.iter().any(|member| member.heard.is_none());
+            let awaits_reports =
+                is_from_leader && health.members.iter().any(|member| member.heard.is_none());
             if !awaits_reports {
                 return Ok(health.members);
             }
@@ -71,16 +77,22 @@ impl Client {
     /// Returns each node's local state, however stale, or the error of the call to that node.
     pub async fn local_states(&self) -> Vec<(SocketAddr, Result<v1::GetStateResponse, ApiError>)> {
         self.confirm_members().await;
-        let request = v1::GetStateRequest { consistency: v1::Consistency::Local.into() };
+        let request = v1::GetStateRequest {
+            consistency: v1::Consistency::Local.into(),
+        };
         let deadline = Instant::now() + self.inner.options.timeout;
         let ask = |channel| async move {
-            let answer = service!(ClusterServiceClient, channel).get_state(request).await;
+            let answer = service!(ClusterServiceClient, channel)
+                .get_state(request)
+                .await;
             answer.map(tonic::Response::into_inner)
         };
         let responses = self.nodes().into_iter().map(async |node| {
             (
                 node.address,
-                self.call_node(&node, deadline, &ask).await.inspect(|response| self.learn(response)),
+                self.call_node(&node, deadline, &ask)
+                    .await
+                    .inspect(|response| self.learn(response)),
             )
         });
         join_all(responses).await
@@ -108,15 +120,26 @@ impl Client {
     /// Explains the placement of a floating IP.
     pub async fn explain(&self, ip: Option<&str>) -> Result<v1::Explanation, ApiError> {
         let consistency = self.inner.consistency.into();
-        let request = v1::ExplainRequest { floating_ip: ip.unwrap_or_default().to_owned(), consistency };
+        let request = v1::ExplainRequest {
+            floating_ip: ip.unwrap_or_default().to_owned(),
+            consistency,
+        };
         let answer = call!(self, ClusterServiceClient, explain, request);
         let explanation = answer.await?.explanation;
-        explanation
-            .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no explanation"))
+        explanation.ok_or_else(|| {
+            ApiError::new(
+                ErrorReason::Unavailable,
+                "the response contains no explanation",
+            )
+        })
     }
 
     /// Moves a floating IP, or plans it.
-    pub async fn move_ip(&self, kind: MoveKind, requested_move: v1::Move) -> Result<MoveReceipt, ApiError> {
+    pub async fn move_ip(
+        &self,
+        kind: MoveKind,
+        requested_move: v1::Move,
+    ) -> Result<MoveReceipt, ApiError> {
         let mutation = new_mutation();
         let (revision, operation, plan) = match kind {
             MoveKind::Forced { .. } => {
@@ -126,19 +149,28 @@ impl Client {
                 ));
             }
             MoveKind::Switchover => {
-                let request =
-                    v1::SwitchoverRequest { mutation: Some(mutation), r#move: Some(requested_move) };
+                let request = v1::SwitchoverRequest {
+                    mutation: Some(mutation),
+                    r#move: Some(requested_move),
+                };
                 let answer = call!(self, OperationServiceClient, switchover, request).await?;
                 (answer.revision, answer.operation, answer.plan)
             }
             MoveKind::Failover => {
-                let request = v1::FailoverRequest { mutation: Some(mutation), r#move: Some(requested_move) };
+                let request = v1::FailoverRequest {
+                    mutation: Some(mutation),
+                    r#move: Some(requested_move),
+                };
                 let answer = call!(self, OperationServiceClient, failover, request).await?;
                 (answer.revision, answer.operation, answer.plan)
             }
         };
         let operation = (operation > 0).then_some(OperationId(operation));
-        Ok(MoveReceipt { revision: Revision(revision), operation, plan })
+        Ok(MoveReceipt {
+            revision: Revision(revision),
+            operation,
+            plan,
+        })
     }
 
     /// Aborts a move.
@@ -154,10 +186,18 @@ impl Client {
 
     /// Returns a running or finished move.
     pub async fn operation(&self, id: OperationId) -> Result<v1::Operation, ApiError> {
-        let request = v1::GetOperationRequest { operation: id.0, consistency: self.inner.consistency.into() };
+        let request = v1::GetOperationRequest {
+            operation: id.0,
+            consistency: self.inner.consistency.into(),
+        };
         let answer = call!(self, OperationServiceClient, get_operation, request);
         let operation = answer.await?.operation;
-        operation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no operation"))
+        operation.ok_or_else(|| {
+            ApiError::new(
+                ErrorReason::Unavailable,
+                "the response contains no operation",
+            )
+        })
     }
 
     /// Returns all retained moves, the newest last.
@@ -167,19 +207,28 @@ impl Client {
 
     /// Returns all retained moves and outages.
     pub async fn history(&self) -> Result<v1::ListOperationsResponse, ApiError> {
-        let request =
-            v1::ListOperationsRequest { consistency: self.inner.consistency.into(), page_size: 0, after: 0 };
+        let request = v1::ListOperationsRequest {
+            consistency: self.inner.consistency.into(),
+            page_size: 0,
+            after: 0,
+        };
         call!(self, OperationServiceClient, list_operations, request).await
     }
 
     /// Returns failover statistics: the duration of each phase of the retained moves, and the availability.
     pub async fn failover_stats(&self) -> Result<v1::GetLedgerResponse, ApiError> {
-        let request = v1::GetLedgerRequest { consistency: self.inner.consistency.into() };
+        let request = v1::GetLedgerRequest {
+            consistency: self.inner.consistency.into(),
+        };
         call!(self, OperationServiceClient, get_ledger, request).await
     }
 
     /// Pauses automatic moves for a limited time.
-    pub async fn pause(&self, duration: Option<Duration>, reason: &str) -> Result<Revision, ApiError> {
+    pub async fn pause(
+        &self,
+        duration: Option<Duration>,
+        reason: &str,
+    ) -> Result<Revision, ApiError> {
         let request = v1::PauseRequest {
             mutation: Some(new_mutation()),
             duration_ms: duration.map(millis),
@@ -191,7 +240,9 @@ impl Client {
 
     /// Ends the pause.
     pub async fn resume(&self) -> Result<Revision, ApiError> {
-        let request = v1::ResumeRequest { mutation: Some(new_mutation()) };
+        let request = v1::ResumeRequest {
+            mutation: Some(new_mutation()),
+        };
         let answer = call!(self, MaintenanceServiceClient, resume, request);
         Ok(Revision(answer.await?.revision))
     }
@@ -215,15 +266,27 @@ impl Client {
 
     /// Closes the breaker.
     pub async fn reset_breaker(&self) -> Result<Revision, ApiError> {
-        let request = v1::ResetBreakerRequest { mutation: Some(new_mutation()) };
+        let request = v1::ResetBreakerRequest {
+            mutation: Some(new_mutation()),
+        };
         let answer = call!(self, MaintenanceServiceClient, reset_breaker, request);
         Ok(Revision(answer.await?.revision))
     }
 
     /// Opens or closes a second entrance.
-    pub async fn set_entrance(&self, ip: &str, open: bool, reason: &str) -> Result<Revision, ApiError> {
+    pub async fn set_entrance(
+        &self,
+        ip: &str,
+        open: bool,
+        reason: &str,
+    ) -> Result<Revision, ApiError> {
         let (floating_ip, reason) = (ip.to_owned(), reason.to_owned());
-        let request = v1::SetEntranceRequest { mutation: Some(new_mutation()), floating_ip, open, reason };
+        let request = v1::SetEntranceRequest {
+            mutation: Some(new_mutation()),
+            floating_ip,
+            open,
+            reason,
+        };
         let answer = call!(self, MaintenanceServiceClient, set_entrance, request);
         Ok(Revision(answer.await?.revision))
     }
@@ -231,7 +294,11 @@ impl Client {
     /// Promotes the Redis server of another node to primary.
     pub async fn switch_redis(&self, to: NodeId, reason: &str) -> Result<Revision, ApiError> {
         let (mutation, reason) = (Some(new_mutation()), reason.to_owned());
-        let request = v1::SwitchRedisRequest { mutation, to: to.0, reason };
+        let request = v1::SwitchRedisRequest {
+            mutation,
+            to: to.0,
+            reason,
+        };
         let answer = call!(self, MaintenanceServiceClient, switch_redis, request);
         Ok(Revision(answer.await?.revision))
     }
@@ -249,8 +316,16 @@ impl Client {
         expected: Option<Revision>,
     ) -> Result<Revision, ApiError> {
         let expected_revision = expected.map(|revision| revision.0);
-        let mutation = Some(v1::Mutation { expected_revision, ..new_mutation() });
-        let request = v1::ApplySpecRequest { mutation, spec_json, force: true, trial_ms: None };
+        let mutation = Some(v1::Mutation {
+            expected_revision,
+            ..new_mutation()
+        });
+        let request = v1::ApplySpecRequest {
+            mutation,
+            spec_json,
+            force: true,
+            trial_ms: None,
+        };
         let answer = call!(self, MaintenanceServiceClient, apply_spec, request);
         Ok(Revision(answer.await?.revision))
     }
@@ -264,21 +339,40 @@ impl Client {
         force: bool,
         trial: Option<Duration>,
     ) -> Result<Revision, ApiError> {
-        let mutation = Some(v1::Mutation { expected_spec_revision: Some(spec_revision.0), ..new_mutation() });
-        let request = v1::ApplySpecRequest { mutation, spec_json, force, trial_ms: trial.map(millis) };
+        let mutation = Some(v1::Mutation {
+            expected_spec_revision: Some(spec_revision.0),
+            ..new_mutation()
+        });
+        let request = v1::ApplySpecRequest {
+            mutation,
+            spec_json,
+            force,
+            trial_ms: trial.map(millis),
+        };
         let answer = call!(self, MaintenanceServiceClient, apply_spec, request);
         Ok(Revision(answer.await?.revision))
     }
 
     /// Returns the changes that a specification would make, and any refusal. A cluster that is too old to check
     /// yields an empty response.
-    pub async fn check_spec(&self, spec_json: &str, force: bool) -> Result<v1::CheckSpecResponse, ApiError> {
-        let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned(), force };
-        let client = self.derived(|inner| inner.options.per_node = inner.options.per_node.max(CHECK_TIMEOUT));
+    pub async fn check_spec(
+        &self,
+        spec_json: &str,
+        force: bool,
+    ) -> Result<v1::CheckSpecResponse, ApiError> {
+        let request = v1::CheckSpecRequest {
+            spec_json: spec_json.to_owned(),
+            force,
+        };
+        let client = self
+            .derived(|inner| inner.options.per_node = inner.options.per_node.max(CHECK_TIMEOUT));
         let answer = client.call_with_retries(|channel| {
             let request = request.clone();
             async move {
-                match service!(MaintenanceServiceClient, channel).check_spec(request).await {
+                match service!(MaintenanceServiceClient, channel)
+                    .check_spec(request)
+                    .await
+                {
                     Err(status) if status.code() == Code::Unimplemented => {
                         Ok(v1::CheckSpecResponse::default())
                     }
@@ -291,33 +385,47 @@ impl Client {
 
     /// Returns the current specification and the earlier ones.
     pub async fn specs(&self) -> Result<v1::ListSpecsResponse, ApiError> {
-        let request = v1::ListSpecsRequest { consistency: self.inner.consistency.into() };
+        let request = v1::ListSpecsRequest {
+            consistency: self.inner.consistency.into(),
+        };
         call!(self, MaintenanceServiceClient, list_specs, request).await
     }
 
     /// Adds or changes a node.
     pub async fn put_node(&self, node_json: String) -> Result<Revision, ApiError> {
-        let request = v1::PutNodeRequest { mutation: Some(new_mutation()), node_json };
+        let request = v1::PutNodeRequest {
+            mutation: Some(new_mutation()),
+            node_json,
+        };
         let answer = call!(self, MembershipServiceClient, put_node, request);
         Ok(Revision(answer.await?.revision))
     }
 
     /// Removes a node permanently.
     pub async fn retire_node(&self, node: NodeId) -> Result<v1::RetireNodeResponse, ApiError> {
-        let request = v1::RetireNodeRequest { mutation: Some(new_mutation()), node: node.0 };
+        let request = v1::RetireNodeRequest {
+            mutation: Some(new_mutation()),
+            node: node.0,
+        };
         call!(self, MembershipServiceClient, retire_node, request).await
     }
 
     /// Transfers leadership to another node.
     pub async fn transfer_leadership(&self, node: NodeId) -> Result<(), ApiError> {
-        let request = v1::TransferLeadershipRequest { node: node.0, dry_run: false };
+        let request = v1::TransferLeadershipRequest {
+            node: node.0,
+            dry_run: false,
+        };
         let answer = call!(self, MembershipServiceClient, transfer_leadership, request);
         answer.await.map(drop)
     }
 
     /// Requests that the running drill stop.
     pub async fn abort_drill(&self, reason: &str) -> Result<Revision, ApiError> {
-        let request = v1::AbortDrillRequest { mutation: Some(new_mutation()), reason: reason.to_owned() };
+        let request = v1::AbortDrillRequest {
+            mutation: Some(new_mutation()),
+            reason: reason.to_owned(),
+        };
         let answer = call!(self, DrillServiceClient, abort_drill, request);
         Ok(Revision(answer.await?.revision))
     }
@@ -331,10 +439,14 @@ impl Client {
 
     /// Returns a drill with its report; the newest drill if `id` is `None`.
     pub async fn drill(&self, id: Option<DrillId>) -> Result<v1::Drill, ApiError> {
-        let request = v1::GetDrillRequest { drill: id.map_or(0, |id| id.0) };
+        let request = v1::GetDrillRequest {
+            drill: id.map_or(0, |id| id.0),
+        };
         let answer = call!(self, DrillServiceClient, get_drill, request);
         let drill = answer.await?.drill;
-        drill.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no drill"))
+        drill.ok_or_else(|| {
+            ApiError::new(ErrorReason::Unavailable, "the response contains no drill")
+        })
     }
 
     /// Returns all rooms that a node knows, reading every page.
@@ -342,7 +454,10 @@ impl Client {
         let mut pins = Vec::new();
         let mut after = Vec::new();
         loop {
-            let request = v1::ListPinsRequest { page_size: 0, after: after.clone() };
+            let request = v1::ListPinsRequest {
+                page_size: 0,
+                after: after.clone(),
+            };
             let answer = call!(self, SessionServiceClient, list_pins, request);
             let page = answer.await?;
             pins.extend(page.pins);
@@ -375,7 +490,10 @@ impl Client {
 
 /// Returns a mutation with a fresh request id, which all retries of one call share.
 pub(super) fn new_mutation() -> v1::Mutation {
-    v1::Mutation { request_id: random_id(), ..v1::Mutation::default() }
+    v1::Mutation {
+        request_id: random_id(),
+        ..v1::Mutation::default()
+    }
 }
 
 fn millis(duration: Duration) -> u64 {

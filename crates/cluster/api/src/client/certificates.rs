@@ -17,13 +17,17 @@ impl Client {
     /// Returns the lowest node id above all ids ever used.
     pub async fn next_node_id(&self) -> Result<NodeId, ApiError> {
         let ask = |channel| async move {
-            let answer =
-                service!(MembershipServiceClient, channel).list_members(v1::ListMembersRequest {}).await;
+            let answer = service!(MembershipServiceClient, channel)
+                .list_members(v1::ListMembersRequest {})
+                .await;
             answer.map(tonic::Response::into_inner)
         };
         let next = self.call_with_retries(ask).await?.next_id;
         if next == 0 {
-            return Err(ApiError::new(ErrorReason::Unavailable, "the responding node runs an older version"));
+            return Err(ApiError::new(
+                ErrorReason::Unavailable,
+                "the responding node runs an older version",
+            ));
         }
         Ok(NodeId(next))
     }
@@ -32,7 +36,9 @@ impl Client {
     pub async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
         self.call_with_retries(|channel| async move {
             let request = v1::ListCertificatesRequest {};
-            let answer = service!(MembershipServiceClient, channel).list_certificates(request).await;
+            let answer = service!(MembershipServiceClient, channel)
+                .list_certificates(request)
+                .await;
             answer.map(tonic::Response::into_inner)
         })
         .await
@@ -52,7 +58,9 @@ impl Client {
         let answer = self.call_with_retries(|channel| {
             let request = request.clone();
             async move {
-                let answer = service!(MembershipServiceClient, channel).withdraw_certificate(request).await;
+                let answer = service!(MembershipServiceClient, channel)
+                    .withdraw_certificate(request)
+                    .await;
                 answer.map(tonic::Response::into_inner)
             }
         });
@@ -60,23 +68,34 @@ impl Client {
     }
 
     /// Lists the certificates that clients get.
-    pub async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError> {
+    pub async fn server_certificates(
+        &self,
+    ) -> Result<v1::ListServerCertificatesResponse, ApiError> {
         self.call_with_retries(|channel| async move {
             let request = v1::ListServerCertificatesRequest {};
-            let response = service!(MembershipServiceClient, channel).list_server_certificates(request).await;
+            let response = service!(MembershipServiceClient, channel)
+                .list_server_certificates(request)
+                .await;
             response.map(tonic::Response::into_inner)
         })
         .await
     }
 
     /// Requests a renewal of the certificates with these host names, or of all.
-    pub async fn renew_server_certificates(&self, hosts: Vec<String>) -> Result<Revision, ApiError> {
-        let request = v1::RenewServerCertificatesRequest { mutation: Some(new_mutation()), hosts };
+    pub async fn renew_server_certificates(
+        &self,
+        hosts: Vec<String>,
+    ) -> Result<Revision, ApiError> {
+        let request = v1::RenewServerCertificatesRequest {
+            mutation: Some(new_mutation()),
+            hosts,
+        };
         let response = self.call_with_retries(|channel| {
             let request = request.clone();
             async move {
-                let response =
-                    service!(MembershipServiceClient, channel).renew_server_certificates(request).await;
+                let response = service!(MembershipServiceClient, channel)
+                    .renew_server_certificates(request)
+                    .await;
                 response.map(tonic::Response::into_inner)
             }
         });
@@ -84,13 +103,22 @@ impl Client {
     }
 
     /// Installs a PEM chain and its key on all serving nodes.
-    pub async fn import_server_certificate(&self, chain: String, key: String) -> Result<Revision, ApiError> {
-        let request = v1::ImportServerCertificateRequest { mutation: Some(new_mutation()), chain, key };
+    pub async fn import_server_certificate(
+        &self,
+        chain: String,
+        key: String,
+    ) -> Result<Revision, ApiError> {
+        let request = v1::ImportServerCertificateRequest {
+            mutation: Some(new_mutation()),
+            chain,
+            key,
+        };
         let response = self.call_with_retries(|channel| {
             let request = request.clone();
             async move {
-                let response =
-                    service!(MembershipServiceClient, channel).import_server_certificate(request).await;
+                let response = service!(MembershipServiceClient, channel)
+                    .import_server_certificate(request)
+                    .await;
                 response.map(tonic::Response::into_inner)
             }
         });
@@ -104,13 +132,24 @@ impl Client {
         files: &v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
         self.confirm_members().await;
-        let unknown = || ApiError::new(ErrorReason::UnknownNode, format!("this client has no node at {at}"));
-        let node = &self.nodes().into_iter().find(|node| node.address == at).ok_or_else(unknown)?;
+        let unknown = || {
+            ApiError::new(
+                ErrorReason::UnknownNode,
+                format!("this client has no node at {at}"),
+            )
+        };
+        let node = &self
+            .nodes()
+            .into_iter()
+            .find(|node| node.address == at)
+            .ok_or_else(unknown)?;
         let deadline = || Instant::now() + self.inner.options.timeout;
         let ask = |channel| {
             let files = files.clone();
             async move {
-                let answer = service!(MembershipServiceClient, channel).install_certificate(files).await;
+                let answer = service!(MembershipServiceClient, channel)
+                    .install_certificate(files)
+                    .await;
                 answer.map(tonic::Response::into_inner)
             }
         };

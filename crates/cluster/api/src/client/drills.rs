@@ -66,10 +66,16 @@ impl Client {
     }
 
     /// Streams the progress and the end of a drill.
-    pub async fn follow_drill(&self, drill: DrillId) -> Result<Streaming<v1::FollowDrillResponse>, ApiError> {
+    pub async fn follow_drill(
+        &self,
+        drill: DrillId,
+    ) -> Result<Streaming<v1::FollowDrillResponse>, ApiError> {
         self.call_with_retries(|channel| async move {
             let request = v1::FollowDrillRequest { drill: drill.0 };
-            service!(DrillServiceClient, channel).follow_drill(request).await.map(tonic::Response::into_inner)
+            service!(DrillServiceClient, channel)
+                .follow_drill(request)
+                .await
+                .map(tonic::Response::into_inner)
         })
         .await
     }

@@ -38,7 +38,9 @@ type Response = (Credential, Exclusions);
 impl Client {
     /// Returns the leader's exclusions. This client refuses them from now on.
     pub async fn exclusions(&self) -> Result<Exclusions, ApiError> {
-        let v1::ListCertificatesResponse { withdrawn, removed, .. } = self.certificates().await?;
+        let v1::ListCertificatesResponse {
+            withdrawn, removed, ..
+        } = self.certificates().await?;
         let exclusions = v1::ListExclusionsResponse { withdrawn, removed }.into();
         self.exclude(&exclusions);
         Ok(exclusions)
@@ -48,15 +50,22 @@ impl Client {
     pub fn exclude(&self, exclusions: &Exclusions) {
         let options = &self.inner.options;
         options.membership.exclude(exclusions);
-        options.observer.iter().for_each(|observer| observer.exclusions(&options.membership.exclusions()));
+        options
+            .observer
+            .iter()
+            .for_each(|observer| observer.exclusions(&options.membership.exclusions()));
     }
 
     /// Adds the members of a confirmed state to the endpoints. Former members come last.
     pub(super) fn learn(&self, response: &v1::GetStateResponse) {
         let options = &self.inner.options;
-        let Some(observer) = options.observer.as_ref().filter(|_| response.has_quorum) else { return };
+        let Some(observer) = options.observer.as_ref().filter(|_| response.has_quorum) else {
+            return;
+        };
         let members = response.state.iter().flat_map(|state| &state.nodes);
-        let members: Vec<SocketAddr> = members.filter_map(|node| node.api_address.parse().ok()).collect();
+        let members: Vec<SocketAddr> = members
+            .filter_map(|node| node.api_address.parse().ok())
+            .collect();
         let mut nodes = self.inner.shared.nodes.lock();
         // A client that calls through tunnels could not reach the members' own addresses.
         if !nodes.iter().any(|node| members.contains(&node.address)) {
@@ -74,7 +83,11 @@ impl Client {
             Some(credential) => options.membership.check(&credential).is_err(),
             None => !node.address.ip().is_loopback(),
         };
-        let former: Vec<_> = nodes.iter().filter(is_former).map(|node| node.address).collect();
+        let former: Vec<_> = nodes
+            .iter()
+            .filter(is_former)
+            .map(|node| node.address)
+            .collect();
         drop(nodes);
         observer.members(&members, &former);
     }
@@ -85,7 +98,10 @@ impl Client {
             return;
         }
         let begin = async || {
-            let (shared, options) = (Arc::downgrade(&self.inner.shared), self.inner.options.clone());
+            let (shared, options) = (
+                Arc::downgrade(&self.inner.shared),
+                self.inner.options.clone(),
+            );
             let nodes = self.inner.shared.nodes.lock().clone();
             let responding = survey(&nodes, &options).await;
             // The call itself then waits for no silent node.
@@ -93,14 +109,19 @@ impl Client {
             tokio::spawn(async move {
                 loop {
                     sleep(SURVEY_INTERVAL).await;
-                    let Some(nodes) = shared.upgrade().map(|shared| shared.nodes.lock().clone()) else {
+                    let Some(nodes) = shared.upgrade().map(|shared| shared.nodes.lock().clone())
+                    else {
                         return;
                     };
                     survey(&nodes, &options).await;
                 }
             });
         };
-        self.inner.shared.first_survey.get_or_init(|| Box::pin(begin())).await;
+        self.inner
+            .shared
+            .first_survey
+            .get_or_init(|| Box::pin(begin()))
+            .await;
     }
 }
 
@@ -121,16 +142,23 @@ async fn survey(nodes: &[Node], options: &ClientOptions) -> Option<SocketAddr> {
     if 2 * credible.len() > nodes.len() {
         // A restore from an older backup has fewer exclusions than the client has stored.
         let exclusions = union(credible);
-        options.observer.iter().for_each(|observer| observer.exclusions(&exclusions));
+        options
+            .observer
+            .iter()
+            .for_each(|observer| observer.exclusions(&exclusions));
         options.membership.exclude(&exclusions);
     } else if credible.is_empty() {
         options.membership.exclude(&union(&responses));
     } else {
         options.membership.exclude(&union(credible));
     }
-    let is_usable =
-        |it: Credential| options.membership.check(&it).is_ok() && responses.iter().any(|(own, _)| *own == it);
-    nodes.iter().find(|node| node.credential().is_some_and(is_usable)).map(|node| node.address)
+    let is_usable = |it: Credential| {
+        options.membership.check(&it).is_ok() && responses.iter().any(|(own, _)| *own == it)
+    };
+    nodes
+        .iter()
+        .find(|node| node.credential().is_some_and(is_usable))
+        .map(|node| node.address)
 }
 
 async fn ask(node: &Node) -> Option<Response> {
@@ -149,8 +177,11 @@ fn credible(responses: &[Response]) -> Vec<&Response> {
     let mut credible: Vec<_> = responses.iter().collect();
     loop {
         let rest = credible.clone();
-        let excluded_by =
-            |(credential, _): &Response| rest.iter().filter(|(_, it)| it.check(credential).is_err()).count();
+        let excluded_by = |(credential, _): &Response| {
+            rest.iter()
+                .filter(|(_, it)| it.check(credential).is_err())
+                .count()
+        };
         match rest.iter().map(|response| excluded_by(response)).max() {
             Some(most) if most > 0 => credible.retain(|response| excluded_by(response) < most),
             _ => return credible,
@@ -160,7 +191,9 @@ fn credible(responses: &[Response]) -> Vec<&Response> {
 
 fn union<'r>(responses: impl IntoIterator<Item = &'r Response>) -> Exclusions {
     let mut all = Exclusions::default();
-    responses.into_iter().for_each(|(_, exclusions)| all.merge(exclusions));
+    responses
+        .into_iter()
+        .for_each(|(_, exclusions)| all.merge(exclusions));
     all
 }
 
@@ -172,12 +205,23 @@ mod tests {
     /// Each node has the nodes that it reports as removed. Returns the credible nodes.
     fn credible_of(nodes: &[(u64, &[u64])]) -> Vec<u64> {
         let responses = nodes.iter().map(|(node, removed)| {
-            let credential =
-                Credential { serial: format!("a{node}").parse().unwrap(), node: Some(NodeId(*node)) };
+            let credential = Credential {
+                serial: format!("a{node}").parse().unwrap(),
+                node: Some(NodeId(*node)),
+            };
             let removed = removed.iter().map(|node| (NodeId(*node), None)).collect();
-            (credential, Exclusions { removed, ..Exclusions::default() })
+            (
+                credential,
+                Exclusions {
+                    removed,
+                    ..Exclusions::default()
+                },
+            )
         });
-        credible(&responses.collect::<Vec<_>>()).iter().map(|(it, _)| it.node.unwrap().0).collect()
+        credible(&responses.collect::<Vec<_>>())
+            .iter()
+            .map(|(it, _)| it.node.unwrap().0)
+            .collect()
     }
 
     #[test]
@@ -189,6 +233,10 @@ mod tests {
     #[test]
     fn a_removed_node_cannot_exclude_the_others() {
         assert_eq!(credible_of(&[(1, &[2, 3]), (2, &[1]), (3, &[1])]), [2, 3]);
-        assert_eq!(credible_of(&[(1, &[2]), (2, &[1])]), [0; 0], "the client refuses both");
+        assert_eq!(
+            credible_of(&[(1, &[2]), (2, &[1])]),
+            [0; 0],
+            "the client refuses both"
+        );
     }
 }

@@ -29,7 +29,10 @@ impl Node {
     /// Prepares a connection that opens on demand.
     pub(crate) fn at(address: SocketAddr, options: &ClientOptions) -> Result<Self, ApiError> {
         Self::prepare(address, options).map_err(|error| {
-            ApiError::new(ErrorReason::InvalidArgument, format!("cannot prepare a connection: {error}"))
+            ApiError::new(
+                ErrorReason::InvalidArgument,
+                format!("cannot prepare a connection: {error}"),
+            )
         })
     }
 
@@ -37,23 +40,30 @@ impl Node {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&options.tls.ca).flatten());
         let chain = CertificateDer::pem_slice_iter(&options.tls.cert).collect::<Result<_, _>>()?;
-        let mut config = ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&options.tls.key)?)?;
+        let mut config =
+            ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(roots)
+                .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&options.tls.key)?)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         let name = ServerName::try_from(options.domain.clone())?;
         let connector = MemberConnector::new(Arc::new(config), name, options.membership.clone());
 
         let (target, timeout) = (options.dial.resolve(address), options.per_node);
         let endpoint = MemberConnector::endpoint(target)?;
-        let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
+        let endpoint = endpoint
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE);
         let channel = connector.channel(&endpoint.connect_timeout(timeout), move || async move {
             let stream = TcpStream::connect(target).await?;
             stream.set_nodelay(true)?;
             Ok(stream)
         });
-        Ok(Self { address, channel, connector: Some(connector) })
+        Ok(Self {
+            address,
+            channel,
+            connector: Some(connector),
+        })
     }
 
     /// Returns the certificate that the node has presented last.

@@ -45,8 +45,14 @@ struct Position {
 impl Client {
     /// Watches from the current state, or from the first change after a revision. Waits for a responding node
     /// until the call timeout. The stream then survives the loss of any node, until the reader drops it.
-    pub async fn watch(&self, from: Option<Revision>) -> Result<mpsc::Receiver<WatchMessage>, ApiError> {
-        let from = Position { revision: from.map_or(0, |revision| revision.0), generation: 0 };
+    pub async fn watch(
+        &self,
+        from: Option<Revision>,
+    ) -> Result<mpsc::Receiver<WatchMessage>, ApiError> {
+        let from = Position {
+            revision: from.map_or(0, |revision| revision.0),
+            generation: 0,
+        };
         let first = self.begin(from).await?;
         let (sender, receiver) = mpsc::channel(QUEUE);
         tokio::spawn(follow(self.clone(), first, from, sender));
@@ -103,7 +109,9 @@ async fn follow(
                         Err(_) => after = Position::default(),
                     }
                 }
-                Err(error) if error.reason == ErrorReason::UnknownRevision => after = Position::default(),
+                Err(error) if error.reason == ErrorReason::UnknownRevision => {
+                    after = Position::default()
+                }
                 Err(error) if error.reason == ErrorReason::PermissionDenied => return,
                 Err(_) => sleep(ROUND_PAUSE).await,
             }
@@ -128,21 +136,31 @@ async fn read(
             next = timeout(SILENT_AFTER, stream.message()) => next,
         };
         let message = match next {
-            Ok(Ok(Some(v1::WatchResponse { message: Some(message) }))) => message,
+            Ok(Ok(Some(v1::WatchResponse {
+                message: Some(message),
+            }))) => message,
             Ok(Ok(Some(_))) => continue, // a message type newer than this program
-            Ok(Err(status)) if ApiError::from(status.clone()).reason == ErrorReason::RevisionCompacted => {
+            Ok(Err(status))
+                if ApiError::from(status.clone()).reason == ErrorReason::RevisionCompacted =>
+            {
                 return WatchEnd::Compacted;
             }
             Ok(Ok(None) | Err(_)) | Err(_) => return WatchEnd::Lost,
         };
         let update = match message {
             Message::Snapshot(state) => {
-                *after = Position { revision: state.revision, generation: state.generation };
+                *after = Position {
+                    revision: state.revision,
+                    generation: state.generation,
+                };
                 WatchMessage::Snapshot(Box::new(state))
             }
             Message::Change(change) if change.revision <= after.revision => continue,
             Message::Change(change) => {
-                *after = Position { revision: change.revision, generation: change.generation };
+                *after = Position {
+                    revision: change.revision,
+                    generation: change.generation,
+                };
                 WatchMessage::Change {
                     revision: Revision(change.revision),
                     at: WallTime(change.at_ms),
@@ -156,7 +174,11 @@ async fn read(
             }
             Message::Bookmark(bookmark) if bookmark.has_quorum == Some(false) => {
                 let sent = sender.send(WatchMessage::NoQuorum).await;
-                return if sent.is_ok() { WatchEnd::Lost } else { WatchEnd::ReaderGone };
+                return if sent.is_ok() {
+                    WatchEnd::Lost
+                } else {
+                    WatchEnd::ReaderGone
+                };
             }
             // A lagging node may bookmark a revision older than the last one received.
             Message::Bookmark(bookmark) => WatchMessage::Bookmark(Revision(bookmark.revision)),

@@ -4,7 +4,8 @@ use super::UnknownWireValue;
 use crate::v1;
 use twinsite_model::state::failover_stats::MoveTrigger;
 use twinsite_model::{
-    DrillOutcome, Fence, OperationKind, Outcome, ProviderCallOutcome, Reason, Step, StepResult, Verdict,
+    DrillOutcome, Fence, OperationKind, Outcome, ProviderCallOutcome, Reason, Step, StepResult,
+    Verdict,
 };
 
 macro_rules! mirror {

@@ -19,7 +19,10 @@ pub fn outage_to_pb(outage: &Outage) -> v1::Outage {
 
 pub(super) fn outage(wire: v1::Outage) -> Result<Outage, UnknownWireValue> {
     Ok(Outage {
-        ip: wire.floating_ip.parse().map_err(|_| UnknownWireValue("name"))?,
+        ip: wire
+            .floating_ip
+            .parse()
+            .map_err(|_| UnknownWireValue("name"))?,
         began: WallTime(wire.began_ms),
         ended: (wire.ended_ms > 0).then_some(WallTime(wire.ended_ms)),
         is_lower_bound: wire.at_least,
@@ -29,8 +32,11 @@ pub(super) fn outage(wire: v1::Outage) -> Result<Outage, UnknownWireValue> {
 
 /// Returns the availability of each floating IP, in the order of the specification. An older format has no record of outages.
 pub fn availability_to_pb(state: &State, now: WallTime) -> Vec<v1::Availability> {
-    let ips =
-        state.spec.iter().filter(|_| state.format >= Format::EXCLUSIONS).flat_map(|spec| &spec.floating_ips);
+    let ips = state
+        .spec
+        .iter()
+        .filter(|_| state.format >= Format::EXCLUSIONS)
+        .flat_map(|spec| &spec.floating_ips);
     let of_address = ips.map(|ip| {
         let total = state.outages.availability(&ip.name, now.max(state.wall));
         v1::Availability {
@@ -52,19 +58,25 @@ const TRIAL_OUTCOMES: [(TrialOutcome, v1::TrialOutcome); 4] = [
 ];
 
 pub(super) fn trial_to_pb(trial: &Trial) -> v1::Trial {
-    let outcome = TRIAL_OUTCOMES.into_iter().find(|(known, _)| Some(*known) == trial.outcome);
+    let outcome = TRIAL_OUTCOMES
+        .into_iter()
+        .find(|(known, _)| Some(*known) == trial.outcome);
     v1::Trial {
         revision: trial.revision.0,
         by: trial.by.clone(),
         until_ms: trial.until.0,
-        outcome: outcome.map_or(v1::TrialOutcome::Unspecified, |(_, wire)| wire).into(),
+        outcome: outcome
+            .map_or(v1::TrialOutcome::Unspecified, |(_, wire)| wire)
+            .into(),
         failure: trial.failure.clone(),
     }
 }
 
 /// Converts a trial from its wire form.
 pub fn trial(wire: v1::Trial) -> Trial {
-    let outcome = TRIAL_OUTCOMES.into_iter().find(|(_, known)| *known == wire.outcome());
+    let outcome = TRIAL_OUTCOMES
+        .into_iter()
+        .find(|(_, known)| *known == wire.outcome());
     Trial {
         revision: Revision(wire.revision),
         until: WallTime(wire.until_ms),
@@ -81,13 +93,19 @@ pub fn headline_to_pb(state: &State, summary: &Summary) -> v1::Headline {
         Severity::Warning => v1::Severity::Warning,
         Severity::Critical => v1::Severity::Critical,
     };
-    v1::Headline { severity: severity.into(), text: summary.headline_text(state) }
+    v1::Headline {
+        severity: severity.into(),
+        text: summary.headline_text(state),
+    }
 }
 
 /// Converts the problems. `raised` has the active alarms.
 pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec<v1::Problem> {
     let problems = summary.problems.iter().map(|problem| {
-        let alarms = problem.conditions.iter().filter(|alarm| raised.contains(alarm));
+        let alarms = problem
+            .conditions
+            .iter()
+            .filter(|alarm| raised.contains(alarm));
         let mut alarms: Vec<_> = alarms.map(|alarm| alarm.as_str().to_owned()).collect();
         alarms.dedup();
         let (repair, spec_revision) = match problem.repair {
@@ -98,7 +116,11 @@ pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec
             Some(Repair::Rollback(revision)) => (v1::Repair::Rollback, revision.0),
         };
         v1::Problem {
-            floating_ip: problem.ip.as_ref().map(ToString::to_string).unwrap_or_default(),
+            floating_ip: problem
+                .ip
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             alarms,
             repair: repair.into(),
             spec_revision,
@@ -110,14 +132,33 @@ pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec
 }
 
 pub fn quorum_loss_to_pb(loss: &QuorumLossText) -> (v1::Headline, v1::Problem) {
-    let headline = v1::Headline { severity: v1::Severity::Critical.into(), text: loss.headline.clone() };
+    let headline = v1::Headline {
+        severity: v1::Severity::Critical.into(),
+        text: loss.headline.clone(),
+    };
     let unserved = loss.unserved.iter().map(ToString::to_string).collect();
-    (headline, v1::Problem { unserved, ..problem_to_pb(loss.problem.clone(), true) })
+    (
+        headline,
+        v1::Problem {
+            unserved,
+            ..problem_to_pb(loss.problem.clone(), true)
+        },
+    )
 }
 
 fn problem_to_pb(text: ProblemText, is_critical: bool) -> v1::Problem {
-    let ProblemText { title, effect, remedy, consequences, runbook } = text;
-    let severity = if is_critical { v1::Severity::Critical } else { v1::Severity::Warning };
+    let ProblemText {
+        title,
+        effect,
+        remedy,
+        consequences,
+        runbook,
+    } = text;
+    let severity = if is_critical {
+        v1::Severity::Critical
+    } else {
+        v1::Severity::Warning
+    };
     v1::Problem {
         severity: severity.into(),
         title,

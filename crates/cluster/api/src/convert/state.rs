@@ -2,16 +2,16 @@
 
 use super::event::redis_loss_to_pb;
 use super::names::{
-    drill_outcome_to_pb, fence_to_pb, kind_to_pb, outcome_to_pb, reason_to_pb, result_to_pb, step_to_pb,
-    verdict_to_pb,
+    drill_outcome_to_pb, fence_to_pb, kind_to_pb, outcome_to_pb, reason_to_pb, result_to_pb,
+    step_to_pb, verdict_to_pb,
 };
 use super::records::{outage_to_pb, trial_to_pb};
 use crate::v1;
 use std::time::Duration;
 use twinsite_model::spec::{self, NodeKind, NodeSpec};
 use twinsite_model::{
-    ClusterSpec, DrillRecord, Operation, Owner, RedisMode, RunningDrill, State, StateObject, StepRecord,
-    Token,
+    ClusterSpec, DrillRecord, Operation, Owner, RedisMode, RunningDrill, State, StateObject,
+    StepRecord, Token,
 };
 
 /// Number of outages in a state. Consoles read it often.
@@ -19,7 +19,10 @@ const OUTAGES_SHOWN: usize = 64;
 
 /// Converts a token to its wire form.
 pub fn token_to_pb(token: Token) -> v1::Token {
-    v1::Token { generation: token.generation.0, epoch: token.epoch.0 }
+    v1::Token {
+        generation: token.generation.0,
+        epoch: token.epoch.0,
+    }
 }
 
 /// Converts a token from its wire form.
@@ -44,35 +47,74 @@ pub fn state_to_pb(state: &State) -> v1::State {
         format: state.format.0,
         without_media: state.spec.as_ref().is_some_and(|spec| !spec.media.enabled),
         wall_ms: state.wall.0,
-        spec_json: state.wanted_spec().map(|spec| spec_json(spec)).unwrap_or_default(),
-        nodes: spec.iter().flat_map(|spec| &spec.nodes).map(|node| node_to_pb(state, node)).collect(),
+        spec_json: state
+            .wanted_spec()
+            .map(|spec| spec_json(spec))
+            .unwrap_or_default(),
+        nodes: spec
+            .iter()
+            .flat_map(|spec| &spec.nodes)
+            .map(|node| node_to_pb(state, node))
+            .collect(),
         upstreams: spec.map(|spec| upstreams(state, spec)).unwrap_or_default(),
-        floating_ips: spec.map(|spec| floating_ips(state, spec)).unwrap_or_default(),
+        floating_ips: spec
+            .map(|spec| floating_ips(state, spec))
+            .unwrap_or_default(),
         pause,
         automatic_failovers_ms: state.automatic_failovers.iter().map(|at| at.0).collect(),
-        history: state.history.iter().map(|operation| operation_to_pb(state, operation)).collect(),
-        outages: state.outages.entries.iter().rev().take(OUTAGES_SHOWN).rev().map(outage_to_pb).collect(),
+        history: state
+            .history
+            .iter()
+            .map(|operation| operation_to_pb(state, operation))
+            .collect(),
+        outages: state
+            .outages
+            .entries
+            .iter()
+            .rev()
+            .take(OUTAGES_SHOWN)
+            .rev()
+            .map(outage_to_pb)
+            .collect(),
         trial: state.trial.as_ref().map(trial_to_pb),
         embedded_rooms: u32::try_from(state.sessions.pins.len()).unwrap_or(u32::MAX),
         session_token: Some(token_to_pb(state.session_token())),
-        drill: state.drill.as_ref().map(|drill| running_drill_to_pb(state, drill)),
-        last_drill: state.drills.back().map(|drill| drill_record_to_pb(state, drill, false)),
-        redis: spec.filter(|spec| !spec.redis.servers.is_empty()).map(|spec| redis_to_pb(state, spec)),
+        drill: state
+            .drill
+            .as_ref()
+            .map(|drill| running_drill_to_pb(state, drill)),
+        last_drill: state
+            .drills
+            .back()
+            .map(|drill| drill_record_to_pb(state, drill, false)),
+        redis: spec
+            .filter(|spec| !spec.redis.servers.is_empty())
+            .map(|spec| redis_to_pb(state, spec)),
     }
 }
 
 fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
-    let primary = state.redis.primary.as_ref().map(|primary| v1::RedisPrimary {
-        node: primary.node.0,
-        node_name: state.node_name(primary.node),
-        site: spec.node(primary.node).map(|node| node.site.to_string()).unwrap_or_default(),
-        token: Some(token_to_pb(primary.token)),
-        since_ms: primary.since.0,
-        paired: primary.mode == RedisMode::Paired,
-    });
+    let primary = state
+        .redis
+        .primary
+        .as_ref()
+        .map(|primary| v1::RedisPrimary {
+            node: primary.node.0,
+            node_name: state.node_name(primary.node),
+            site: spec
+                .node(primary.node)
+                .map(|node| node.site.to_string())
+                .unwrap_or_default(),
+            token: Some(token_to_pb(primary.token)),
+            since_ms: primary.since.0,
+            paired: primary.mode == RedisMode::Paired,
+        });
     let moves = state.redis.moves.iter().map(|change| v1::RedisMove {
         token: Some(token_to_pb(change.token)),
-        from: change.from.map(|from| state.node_name(from)).unwrap_or_default(),
+        from: change
+            .from
+            .map(|from| state.node_name(from))
+            .unwrap_or_default(),
         to: state.node_name(change.to),
         why: change.why.clone(),
         by: change.by.clone(),
@@ -81,7 +123,11 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
         loss: change.loss.map(redis_loss_to_pb),
     });
     let changing = state.redis.switch.as_ref().map(|switch| switch.why.clone());
-    v1::Redis { primary, changing, moves: moves.collect() }
+    v1::Redis {
+        primary,
+        changing,
+        moves: moves.collect(),
+    }
 }
 
 fn spec_json(spec: &ClusterSpec) -> String {
@@ -99,14 +145,18 @@ pub fn specs_to_pb(state: &State) -> v1::ListSpecsResponse {
     v1::ListSpecsResponse {
         earlier: earlier.collect(),
         spec_revision: state.spec_revision.0,
-        spec_json: state.wanted_spec().map(|spec| spec_json(spec)).unwrap_or_default(),
+        spec_json: state
+            .wanted_spec()
+            .map(|spec| spec_json(spec))
+            .unwrap_or_default(),
     }
 }
 
 /// Converts a running drill.
 pub fn running_drill_to_pb(state: &State, drill: &RunningDrill) -> v1::Drill {
     let stop = drill.stop.clone();
-    let (stopped_by, stop_reason) = stop.map_or_else(Default::default, |stop| (stop.by, stop.reason));
+    let (stopped_by, stop_reason) =
+        stop.map_or_else(Default::default, |stop| (stop.by, stop.reason));
     v1::Drill {
         id: drill.id.0,
         name: drill.name.clone(),
@@ -132,7 +182,11 @@ pub fn drill_record_to_pb(state: &State, drill: &DrillRecord, with_report: bool)
         since_ms: drill.since.0,
         ended_ms: drill.ended.0,
         outcome: drill_outcome_to_pb(drill.outcome).into(),
-        report_json: if with_report { drill.summary.clone() } else { String::new() },
+        report_json: if with_report {
+            drill.summary.clone()
+        } else {
+            String::new()
+        },
         ..v1::Drill::default()
     }
 }
@@ -151,9 +205,13 @@ fn node_to_pb(state: &State, node: &NodeSpec) -> v1::NodeState {
         .to_owned(),
         peer_address: node.peer.to_string(),
         api_address: node.api.to_string(),
-        incarnation: recorded.map(|recorded| recorded.incarnation.0.to_string()).unwrap_or_default(),
+        incarnation: recorded
+            .map(|recorded| recorded.incarnation.0.to_string())
+            .unwrap_or_default(),
         since_ms: recorded.map_or(0, |recorded| recorded.since.0),
-        version: recorded.map(|recorded| recorded.version.clone()).unwrap_or_default(),
+        version: recorded
+            .map(|recorded| recorded.version.clone())
+            .unwrap_or_default(),
     }
 }
 
@@ -167,8 +225,12 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
             address: upstream.address.clone(),
             verdict: verdict_to_pb(state.verdict(&upstream.name)).into(),
             since_ms: record.map_or(0, |record| record.since.0),
-            evidence: record.map(|record| record.evidence.clone()).unwrap_or_default(),
-            revision: state.revision_of(&StateObject::Upstream(upstream.name.clone())).0,
+            evidence: record
+                .map(|record| record.evidence.clone())
+                .unwrap_or_default(),
+            revision: state
+                .revision_of(&StateObject::Upstream(upstream.name.clone()))
+                .0,
             evidence_age_ms: None,
             invalid_announcement: None,
             tcp: upstream.is_tcp(),
@@ -178,7 +240,9 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
                 by: drain.by.clone(),
                 deadline_ms: drain.deadline.map_or(0, |deadline| deadline.0),
             }),
-            announced_ip: announced.map(|record| record.address.to_string()).unwrap_or_default(),
+            announced_ip: announced
+                .map(|record| record.address.to_string())
+                .unwrap_or_default(),
             announced_token: announced.map(|record| token_to_pb(record.token)),
             announced_since_ms: announced.map_or(0, |record| record.since.0),
             expected_ip: state
@@ -197,9 +261,15 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
         v1::FloatingIpState {
             name: ip.name.to_string(),
             address: ip.address.to_string(),
-            revision: state.revision_of(&StateObject::FloatingIp(ip.name.clone())).0,
+            revision: state
+                .revision_of(&StateObject::FloatingIp(ip.name.clone()))
+                .0,
             availability: None,
-            joins: ip.joins.as_ref().map(ToString::to_string).unwrap_or_default(),
+            joins: ip
+                .joins
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             fixed: ip.is_fixed(),
             closure: state.closure(&ip.name).map(|closure| v1::Closure {
                 since_ms: closure.since.0,
@@ -207,7 +277,9 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
                 manual: closure.is_manual,
             }),
             ports: ip.ports.iter().map(|port| u32::from(*port)).collect(),
-            owner: entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner_to_pb(Some(state), owner)),
+            owner: entry
+                .and_then(|entry| entry.owner.as_ref())
+                .map(|owner| owner_to_pb(Some(state), owner)),
             operation: entry
                 .and_then(|entry| entry.operation.as_ref())
                 .map(|operation| operation_to_pb(state, operation)),
@@ -218,10 +290,14 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
 
 /// Converts an owner. Takes its name and site from the specification, if `state` is given.
 pub fn owner_to_pb(state: Option<&State>, owner: &Owner) -> v1::Owner {
-    let node = state.and_then(|state| state.spec.as_ref()).and_then(|spec| spec.node(owner.node));
+    let node = state
+        .and_then(|state| state.spec.as_ref())
+        .and_then(|spec| spec.node(owner.node));
     v1::Owner {
         node: owner.node.0,
-        node_name: state.map(|state| state.node_name(owner.node)).unwrap_or_default(),
+        node_name: state
+            .map(|state| state.node_name(owner.node))
+            .unwrap_or_default(),
         site: node.map(|node| node.site.to_string()).unwrap_or_default(),
         incarnation: owner.incarnation.0.to_string(),
         token: Some(token_to_pb(owner.token)),
@@ -239,22 +315,40 @@ pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
         kind: kind_to_pb(operation.kind).into(),
         reason: reason_to_pb(operation.reason).into(),
         evidence: operation.evidence.clone(),
-        from: operation.from.as_ref().map(|owner| owner_to_pb(Some(state), owner)),
+        from: operation
+            .from
+            .as_ref()
+            .map(|owner| owner_to_pb(Some(state), owner)),
         target: operation.target.0,
         target_name: state.node_name(operation.target),
         by: operation.by.clone(),
-        overrides: operation.overrides.iter().map(|rule| rule.as_str().to_owned()).collect(),
-        fence: operation.fence.map_or(v1::Fence::Unspecified, fence_to_pb).into(),
+        overrides: operation
+            .overrides
+            .iter()
+            .map(|rule| rule.as_str().to_owned())
+            .collect(),
+        fence: operation
+            .fence
+            .map_or(v1::Fence::Unspecified, fence_to_pb)
+            .into(),
         token: operation.token.map(token_to_pb),
-        steps: operation.steps.iter().map(|record| step_record(operation, record)).collect(),
+        steps: operation
+            .steps
+            .iter()
+            .map(|record| step_record(operation, record))
+            .collect(),
         outcome: operation
             .ended
-            .map_or(v1::Outcome::Unspecified, |(_, outcome)| outcome_to_pb(outcome))
+            .map_or(v1::Outcome::Unspecified, |(_, outcome)| {
+                outcome_to_pb(outcome)
+            })
             .into(),
         ended_ms: operation.ended.map_or(0, |(at, _)| at.0),
         planned: operation.is_planned(),
         detection_ms: millis(operation.detection),
-        outage_ms: outage.as_ref().map(|outage| millis(outage.length(state.wall))),
+        outage_ms: outage
+            .as_ref()
+            .map(|outage| millis(outage.length(state.wall))),
         outage_at_least: outage.is_some_and(|outage| outage.is_lower_bound),
     }
 }
@@ -265,7 +359,9 @@ pub(super) fn millis(duration: Duration) -> u64 {
 
 fn step_record(operation: &Operation, record: &StepRecord) -> v1::StepRecord {
     let end = operation.end_of(record);
-    let result = end.map_or(v1::StepResult::Unspecified, |(_, result)| result_to_pb(result));
+    let result = end.map_or(v1::StepResult::Unspecified, |(_, result)| {
+        result_to_pb(result)
+    });
     v1::StepRecord {
         step: step_to_pb(record.step).into(),
         started_ms: record.started.0,
@@ -287,7 +383,10 @@ mod tests {
         let text = include_str!("../../../../../deploy/example/cluster.toml");
         let spec = spec::from_toml(text).unwrap();
         let known = spec.nodes[0].clone();
-        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let state = State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        };
         assert_eq!(state.node_name(known.id), known.name.as_str());
         assert_eq!(state.node_name(NodeId(77)), "node 77");
     }

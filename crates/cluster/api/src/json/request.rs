@@ -29,16 +29,21 @@ impl JsonCall {
     pub(crate) fn parse(mut head: Parts, body: Bytes) -> Result<Self, ApiError> {
         let path = head.uri.path().to_owned();
         let method = method(&path).ok_or_else(|| {
-            let problem = "there is no such method; a path has the form /twinsite.v1.ClusterService/GetState";
+            let problem =
+                "there is no such method; a path has the form /twinsite.v1.ClusterService/GetState";
             ApiError::new(ErrorReason::UnknownMethod, problem)
         })?;
         let message = if head.method == Method::GET && is_read(&path) {
             from_query(&method.input(), head.uri.query().unwrap_or_default())?
         } else if head.method != Method::POST || !is_json(&head.headers) {
             // A page of another origin cannot send this content type, even from a browser with a client certificate.
-            return Err(invalid("send a POST with `Content-Type: application/json`, as `curl --json` does"));
+            return Err(invalid(
+                "send a POST with `Content-Type: application/json`, as `curl --json` does",
+            ));
         } else if head.uri.query().is_some() {
-            return Err(invalid("a POST has its fields in the body; remove the query"));
+            return Err(invalid(
+                "a POST has its fields in the body; remove the query",
+            ));
         } else {
             from_body(&method.input(), &body)?
         };
@@ -51,18 +56,26 @@ impl JsonCall {
             .into_iter()
             .map(|(name, value)| (name, HeaderValue::from_static(value)))
             .collect();
-        Ok(Self { method, call: RawCall::new(head, frame.into()) })
+        Ok(Self {
+            method,
+            call: RawCall::new(head, frame.into()),
+        })
     }
 }
 
 fn is_json(headers: &HeaderMap) -> bool {
-    let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let media_type = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok()?.split(';').next());
     media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case("application/json"))
 }
 
 fn invalid(problem: impl std::fmt::Display) -> ApiError {
     let problem: String = problem.to_string().chars().take(QUOTE_MAX).collect();
-    ApiError::new(ErrorReason::InvalidArgument, twinsite_diagnostics::one_line(&problem))
+    ApiError::new(
+        ErrorReason::InvalidArgument,
+        twinsite_diagnostics::one_line(&problem),
+    )
 }
 
 /// Parses a body. An empty body is the empty message, and a byte order mark is ignored.
@@ -78,16 +91,24 @@ fn from_body(input: &MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, A
 fn from_query(input: &MessageDescriptor, query: &str) -> Result<DynamicMessage, ApiError> {
     let mut fields = Map::new();
     for (name, text) in form_urlencoded::parse(query.as_bytes()) {
-        let field = input.get_field_by_name(&name).or_else(|| input.get_field_by_json_name(&name));
-        let value = match (field.as_ref().map(prost_reflect::FieldDescriptor::kind), text.parse()) {
+        let field = input
+            .get_field_by_name(&name)
+            .or_else(|| input.get_field_by_json_name(&name));
+        let value = match (
+            field.as_ref().map(prost_reflect::FieldDescriptor::kind),
+            text.parse(),
+        ) {
             (Some(Kind::Bool), Ok(flag)) => Value::Bool(flag),
             _ => Value::String(text.into_owned()),
         };
         let is_list = field.is_some_and(|field| field.is_list());
-        match fields
-            .entry(name)
-            .or_insert_with(|| if is_list { Value::Array(Vec::new()) } else { Value::Null })
-        {
+        match fields.entry(name).or_insert_with(|| {
+            if is_list {
+                Value::Array(Vec::new())
+            } else {
+                Value::Null
+            }
+        }) {
             Value::Array(values) => values.push(value),
             single => *single = value,
         }
@@ -109,25 +130,44 @@ mod tests {
     }
 
     async fn error(method: Method, uri: &str, content_type: &str, body: &'static str) -> ApiError {
-        let request = Request::builder().method(method).uri(uri).header(CONTENT_TYPE, content_type);
-        JsonCall::read(request.body(Body::new(Full::from(body))).unwrap()).await.err().unwrap()
+        let request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(CONTENT_TYPE, content_type);
+        JsonCall::read(request.body(Body::new(Full::from(body))).unwrap())
+            .await
+            .err()
+            .unwrap()
     }
 
     #[test]
     fn a_query_sets_numbers_enums_and_lists() {
         let query = "from_revision=7&kinds=paused&kinds=resumed&consistency=CONSISTENCY_LOCAL";
-        let request: v1::WatchRequest = from_query(&input(WATCH), query).unwrap().transcode_to().unwrap();
-        assert_eq!((request.from_revision, request.consistency()), (7, v1::Consistency::Local));
+        let request: v1::WatchRequest = from_query(&input(WATCH), query)
+            .unwrap()
+            .transcode_to()
+            .unwrap();
+        assert_eq!(
+            (request.from_revision, request.consistency()),
+            (7, v1::Consistency::Local)
+        );
         assert_eq!(request.kinds, ["paused", "resumed"]);
     }
 
     #[test]
     fn a_body_may_be_empty_or_saved_on_windows() {
         let read = |body: &str| {
-            from_body(&input(PAUSE), body.as_bytes()).unwrap().transcode_to::<v1::PauseRequest>()
+            from_body(&input(PAUSE), body.as_bytes())
+                .unwrap()
+                .transcode_to::<v1::PauseRequest>()
         };
         assert_eq!(read("").unwrap(), v1::PauseRequest::default());
-        assert_eq!(read("\u{feff}{\"durationMs\": \"5\"}\r\n").unwrap().duration_ms, Some(5));
+        assert_eq!(
+            read("\u{feff}{\"durationMs\": \"5\"}\r\n")
+                .unwrap()
+                .duration_ms,
+            Some(5)
+        );
     }
 
     #[tokio::test]
@@ -135,10 +175,34 @@ mod tests {
         for (method, uri, content_type, body, wanted) in [
             (Method::GET, PAUSE, "application/json", "", "send a POST"),
             (Method::POST, PAUSE, "text/plain", "{}", "send a POST"),
-            (Method::POST, &format!("{PAUSE}?dry_run=true"), "application/json", "{}", "remove the query"),
-            (Method::POST, PAUSE, "application/json", r#"{"dryrun": true}"#, "dryrun"),
-            (Method::POST, PAUSE, "application/json", "{} {}", "line 1 column 4"),
-            (Method::POST, "/grpc.health.v1.Health/Check", "application/json", "{}", "no such method"),
+            (
+                Method::POST,
+                &format!("{PAUSE}?dry_run=true"),
+                "application/json",
+                "{}",
+                "remove the query",
+            ),
+            (
+                Method::POST,
+                PAUSE,
+                "application/json",
+                r#"{"dryrun": true}"#,
+                "dryrun",
+            ),
+            (
+                Method::POST,
+                PAUSE,
+                "application/json",
+                "{} {}",
+                "line 1 column 4",
+            ),
+            (
+                Method::POST,
+                "/grpc.health.v1.Health/Check",
+                "application/json",
+                "{}",
+                "no such method",
+            ),
         ] {
             let error = error(method, uri, content_type, body).await;
             assert!(error.message.contains(wanted), "{uri} {body}: {error}");

@@ -24,8 +24,13 @@ impl Context {
         let head = head(request);
         let caller = self.authorise(&head, Role::Viewer)?.principal;
         let state = self.backend.local_state();
-        let votes =
-            |id| state.spec.as_ref().and_then(|spec| spec.node(id)).is_some_and(|node| node.kind.votes());
+        let votes = |id| {
+            state
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.node(id))
+                .is_some_and(|node| node.kind.votes())
+        };
         match caller {
             Principal::Node(id) if votes(id) => Ok(()),
             _ => self.authorise(&head, Role::Admin).map(drop),
@@ -33,7 +38,11 @@ impl Context {
     }
 
     /// Checks that the caller has the `needed` role. Every call needs a certificate, even a read.
-    pub(super) fn authorise(&self, request: &Request<()>, needed: Role) -> Result<Caller, ApiError> {
+    pub(super) fn authorise(
+        &self,
+        request: &Request<()>,
+        needed: Role,
+    ) -> Result<Caller, ApiError> {
         let mut principal = (self.caller)(&request.peer_certs().unwrap_or_default())?;
         let mut address = request.remote_addr().map(|address| address.ip());
         if let Some(forwarded) = ForwardedCaller::read(request.metadata()) {
@@ -41,8 +50,9 @@ impl Context {
             (principal, address) = ((self.caller)(&[forwarded.certificate])?, forwarded.address);
         }
         if principal.role() < needed {
-            let problem =
-                format!("{principal} may not do this: a certificate with role {needed} is required");
+            let problem = format!(
+                "{principal} may not do this: a certificate with role {needed} is required"
+            );
             return Err(ApiError::new(ErrorReason::PermissionDenied, problem));
         }
         let state = self.backend.local_state();
@@ -51,9 +61,15 @@ impl Context {
         } else {
             None
         };
-        let name = node.map_or_else(|| principal.to_string(), |node| format!("node {}", node.name));
+        let name = node.map_or_else(
+            || principal.to_string(),
+            |node| format!("node {}", node.name),
+        );
         let description = address.map_or_else(|| name.clone(), |ip| format!("{name} from {ip}"));
-        Ok(Caller { principal, description })
+        Ok(Caller {
+            principal,
+            description,
+        })
     }
 
     /// Checks that the sender may call in another's name. A voter could become the leader, so it gains no rights by

@@ -28,9 +28,16 @@ impl ClusterService for Service {
         let (knows_quorum, age) = backend.quorum();
         // A successful linearizable read already proves that there is a quorum.
         let has_quorum = knows_quorum || !local;
-        let consistency = if local { v1::Consistency::Local } else { v1::Consistency::Linearizable };
+        let consistency = if local {
+            v1::Consistency::Local
+        } else {
+            v1::Consistency::Linearizable
+        };
         let mut shown = state_to_pb(&state);
-        for (ip, availability) in shown.floating_ips.iter_mut().zip(availability_to_pb(&state, backend.now()))
+        for (ip, availability) in shown
+            .floating_ips
+            .iter_mut()
+            .zip(availability_to_pb(&state, backend.now()))
         {
             ip.availability = Some(availability);
         }
@@ -47,7 +54,10 @@ impl ClusterService for Service {
 
     type WatchStream = ReceiverStream<Result<v1::WatchResponse, Status>>;
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let messages = watch::start(&self.0, request.into_inner()).await?;
         Ok(Response::new(ReceiverStream::new(messages)))
@@ -58,8 +68,17 @@ impl ClusterService for Service {
         request: Request<v1::ExplainRequest>,
     ) -> Result<Response<v1::ExplainResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        let ip = floating_ip(&self.0.backend.local_state(), &request.get_ref().floating_ip)?;
-        let explanation = self.0.backend.explain(ip, request.get_ref().consistency()).await?;
-        Ok(Response::new(v1::ExplainResponse { explanation: Some(explanation) }))
+        let ip = floating_ip(
+            &self.0.backend.local_state(),
+            &request.get_ref().floating_ip,
+        )?;
+        let explanation = self
+            .0
+            .backend
+            .explain(ip, request.get_ref().consistency())
+            .await?;
+        Ok(Response::new(v1::ExplainResponse {
+            explanation: Some(explanation),
+        }))
     }
 }

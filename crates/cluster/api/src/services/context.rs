@@ -31,7 +31,9 @@ pub(super) async fn state(
 ) -> Result<Arc<State>, ApiError> {
     match consistency {
         v1::Consistency::Local => Ok(backend.local_state()),
-        v1::Consistency::Unspecified | v1::Consistency::Linearizable => backend.linearizable().await,
+        v1::Consistency::Unspecified | v1::Consistency::Linearizable => {
+            backend.linearizable().await
+        }
     }
 }
 
@@ -82,27 +84,37 @@ pub(super) fn page<T>(
 /// Resolves the name of a floating IP. An empty name selects the only one.
 pub(super) fn floating_ip(state: &State, name: &str) -> Result<FloatingIpName, Status> {
     let Some(spec) = &state.spec else {
-        return Err(ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet").into());
+        return Err(
+            ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet").into(),
+        );
     };
     if !name.is_empty() {
         let name: FloatingIpName = parsed("floating_ip", name)?;
         return if spec.floating_ip(&name).is_some() {
             Ok(name)
         } else {
-            Err(ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{name}`"))
-                .into())
+            Err(ApiError::new(
+                ErrorReason::UnknownFloatingIp,
+                format!("there is no floating IP `{name}`"),
+            )
+            .into())
         };
     }
     match spec.first_entrances().collect::<Vec<_>>().as_slice() {
         [only] => Ok(only.name.clone()),
-        [] => {
-            Err(ApiError::new(ErrorReason::UnknownFloatingIp, "the specification has no floating IP").into())
-        }
+        [] => Err(ApiError::new(
+            ErrorReason::UnknownFloatingIp,
+            "the specification has no floating IP",
+        )
+        .into()),
         several => {
             let names: Vec<_> = several.iter().map(|ip| ip.name.as_str()).collect();
             Err(invalid(
                 "floating_ip",
-                format!("name one of {}; a command takes it as `--ip`", names.join(", ")),
+                format!(
+                    "name one of {}; a command takes it as `--ip`",
+                    names.join(", ")
+                ),
             ))
         }
     }

@@ -39,13 +39,18 @@ impl DrillService for Service {
         let ip = (!request.floating_ip.is_empty())
             .then(|| floating_ip(&self.0.backend.local_state(), &request.floating_ip))
             .transpose()?;
-        let call = DrillCall { mutation, source: source(request)?, ip };
+        let call = DrillCall {
+            mutation,
+            source: source(request)?,
+            ip,
+        };
         let messages = self.0.backend.run_drill(&caller, access, call).await?;
         let messages = ReceiverStream::new(messages).map(|message| message.map_err(Status::from));
         Ok(Response::new(Box::pin(messages)))
     }
 
-    type FollowDrillStream = Pin<Box<dyn Stream<Item = Result<v1::FollowDrillResponse, Status>> + Send>>;
+    type FollowDrillStream =
+        Pin<Box<dyn Stream<Item = Result<v1::FollowDrillResponse, Status>> + Send>>;
 
     async fn follow_drill(
         &self,
@@ -53,10 +58,12 @@ impl DrillService for Service {
     ) -> Result<Response<Self::FollowDrillStream>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let id = DrillId(request.get_ref().drill);
-        let drill =
-            find_drill(&*self.0.backend.linearizable().await?, id).ok_or_else(|| unknown_drill(id))?;
+        let drill = find_drill(&*self.0.backend.linearizable().await?, id)
+            .ok_or_else(|| unknown_drill(id))?;
         let updates = ReceiverStream::new(self.0.backend.follow_drill(DrillId(drill.id)));
-        Ok(Response::new(Box::pin(updates.map(|update| update.map_err(Status::from)))))
+        Ok(Response::new(Box::pin(
+            updates.map(|update| update.map_err(Status::from)),
+        )))
     }
 
     async fn list_scenarios(
@@ -64,7 +71,9 @@ impl DrillService for Service {
         request: Request<v1::ListScenariosRequest>,
     ) -> Result<Response<v1::ListScenariosResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        Ok(Response::new(v1::ListScenariosResponse { scenarios: self.0.backend.scenarios() }))
+        Ok(Response::new(v1::ListScenariosResponse {
+            scenarios: self.0.backend.scenarios(),
+        }))
     }
 
     async fn abort_drill(
@@ -72,9 +81,13 @@ impl DrillService for Service {
         request: Request<v1::AbortDrillRequest>,
     ) -> Result<Response<v1::AbortDrillResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let action = OperatorAction::StopDrill { reason: request.reason };
+        let action = OperatorAction::StopDrill {
+            reason: request.reason,
+        };
         let revision = self.0.backend.change(&caller, given, action).await?;
-        Ok(Response::new(v1::AbortDrillResponse { revision: revision.0 }))
+        Ok(Response::new(v1::AbortDrillResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn list_drills(
@@ -83,11 +96,21 @@ impl DrillService for Service {
     ) -> Result<Response<v1::ListDrillsResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let state = self.0.backend.linearizable().await?;
-        let over = state.drills.iter().map(|drill| drill_record_to_pb(&state, drill, false));
-        let running = state.drill.iter().map(|drill| running_drill_to_pb(&state, drill));
+        let over = state
+            .drills
+            .iter()
+            .map(|drill| drill_record_to_pb(&state, drill, false));
+        let running = state
+            .drill
+            .iter()
+            .map(|drill| running_drill_to_pb(&state, drill));
         let v1::ListDrillsRequest { page_size, after } = request.into_inner();
         let (drills, next) = page(over.chain(running), |drill| drill.id, page_size, after);
-        Ok(Response::new(v1::ListDrillsResponse { drills, next, revision: state.revision.0 }))
+        Ok(Response::new(v1::ListDrillsResponse {
+            drills,
+            next,
+            revision: state.revision.0,
+        }))
     }
 
     async fn get_drill(
@@ -98,12 +121,20 @@ impl DrillService for Service {
         let id = DrillId(request.get_ref().drill);
         let state = self.0.backend.linearizable().await?;
         let drill = find_drill(&state, id).ok_or_else(|| unknown_drill(id))?;
-        Ok(Response::new(v1::GetDrillResponse { drill: Some(drill), revision: state.revision.0 }))
+        Ok(Response::new(v1::GetDrillResponse {
+            drill: Some(drill),
+            revision: state.revision.0,
+        }))
     }
 }
 
 fn source(request: v1::RunDrillRequest) -> Result<DrillSource, Status> {
-    let v1::RunDrillRequest { scenario, scenario_toml, file, .. } = request;
+    let v1::RunDrillRequest {
+        scenario,
+        scenario_toml,
+        file,
+        ..
+    } = request;
     for (field, text, max) in [
         ("scenario_toml", &scenario_toml, SCENARIO_BYTES_MAX),
         ("scenario", &scenario, FILE_BYTES_MAX),
@@ -117,8 +148,15 @@ fn source(request: v1::RunDrillRequest) -> Result<DrillSource, Status> {
         (false, false) => Err(invalid("scenario", "give either a name or scenario_toml")),
         (false, true) => Ok(DrillSource::Builtin(scenario)),
         (true, _) => {
-            let name = if file.is_empty() { "scenario".to_owned() } else { file };
-            Ok(DrillSource::File { name, text: scenario_toml })
+            let name = if file.is_empty() {
+                "scenario".to_owned()
+            } else {
+                file
+            };
+            Ok(DrillSource::File {
+                name,
+                text: scenario_toml,
+            })
         }
     }
 }
@@ -170,7 +208,10 @@ mod tests {
         assert_eq!(find_drill(&state, NEWEST), None);
         state.drills.extend([record(5), record(9)]);
         let newest = find_drill(&state, NEWEST).unwrap();
-        assert_eq!((newest.id, newest.ended_ms, newest.report_json.as_str()), (9, 20, "{}"));
+        assert_eq!(
+            (newest.id, newest.ended_ms, newest.report_json.as_str()),
+            (9, 20, "{}")
+        );
         assert_eq!(newest.outcome(), v1::DrillOutcome::Failed);
         assert_eq!(find_drill(&state, DrillId(5)).unwrap().id, 5);
         assert_eq!(find_drill(&state, DrillId(6)), None);
@@ -185,7 +226,10 @@ mod tests {
             stop: None,
         });
         let running = find_drill(&state, NEWEST).unwrap();
-        assert_eq!((running.id, running.until_ms, running.ended_ms), (12, 40, 0));
+        assert_eq!(
+            (running.id, running.until_ms, running.ended_ms),
+            (12, 40, 0)
+        );
         assert_eq!(running.outcome(), v1::DrillOutcome::Unspecified);
         assert_eq!(find_drill(&state, DrillId(9)).unwrap().id, 9);
     }

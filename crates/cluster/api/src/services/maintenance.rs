@@ -32,7 +32,10 @@ pub(super) struct Service(pub(super) Context);
 
 #[tonic::async_trait]
 impl MaintenanceService for Service {
-    async fn pause(&self, request: Request<v1::PauseRequest>) -> Result<Response<v1::PauseResponse>, Status> {
+    async fn pause(
+        &self,
+        request: Request<v1::PauseRequest>,
+    ) -> Result<Response<v1::PauseResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let duration = request.duration_ms.map(Duration::from_millis);
         if duration == Some(Duration::ZERO) {
@@ -41,9 +44,14 @@ impl MaintenanceService for Service {
                 "a pause of 0 ms has no effect; omit it for the default, or call Resume",
             ));
         }
-        let action = OperatorAction::Pause { duration, reason: shortened(request.reason) };
+        let action = OperatorAction::Pause {
+            duration,
+            reason: shortened(request.reason),
+        };
         let revision = self.0.backend.change(&caller, given, action).await?;
-        Ok(Response::new(v1::PauseResponse { revision: revision.0 }))
+        Ok(Response::new(v1::PauseResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn resume(
@@ -54,9 +62,15 @@ impl MaintenanceService for Service {
         let revision = self
             .0
             .backend
-            .change(&caller, given, OperatorAction::Propose(Command::Resume { expired: false }))
+            .change(
+                &caller,
+                given,
+                OperatorAction::Propose(Command::Resume { expired: false }),
+            )
             .await?;
-        Ok(Response::new(v1::ResumeResponse { revision: revision.0 }))
+        Ok(Response::new(v1::ResumeResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn set_drain(
@@ -66,9 +80,15 @@ impl MaintenanceService for Service {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let upstream = parsed("upstream", &request.upstream)?;
         let timeout = request.within_ms.map(Duration::from_millis);
-        let action = OperatorAction::SetDrain { upstream, draining: request.draining, timeout };
+        let action = OperatorAction::SetDrain {
+            upstream,
+            draining: request.draining,
+            timeout,
+        };
         let revision = self.0.backend.change(&caller, given, action).await?;
-        Ok(Response::new(v1::SetDrainResponse { revision: revision.0 }))
+        Ok(Response::new(v1::SetDrainResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn reset_breaker(
@@ -76,9 +96,18 @@ impl MaintenanceService for Service {
         request: Request<v1::ResetBreakerRequest>,
     ) -> Result<Response<v1::ResetBreakerResponse>, Status> {
         let (caller, given, _) = self.0.change(request, Role::Operator)?;
-        let revision =
-            self.0.backend.change(&caller, given, OperatorAction::Propose(Command::ResetBreaker)).await?;
-        Ok(Response::new(v1::ResetBreakerResponse { revision: revision.0 }))
+        let revision = self
+            .0
+            .backend
+            .change(
+                &caller,
+                given,
+                OperatorAction::Propose(Command::ResetBreaker),
+            )
+            .await?;
+        Ok(Response::new(v1::ResetBreakerResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn set_entrance(
@@ -86,15 +115,32 @@ impl MaintenanceService for Service {
         request: Request<v1::SetEntranceRequest>,
     ) -> Result<Response<v1::SetEntranceResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let (ip, why) = (parsed("floating_ip", &request.floating_ip)?, shortened(request.reason));
-        let why = if why.is_empty() { "an operator asked for it".to_owned() } else { why };
+        let (ip, why) = (
+            parsed("floating_ip", &request.floating_ip)?,
+            shortened(request.reason),
+        );
+        let why = if why.is_empty() {
+            "an operator asked for it".to_owned()
+        } else {
+            why
+        };
         let command = if request.open {
             Command::OpenEntrance { ip, why }
         } else {
-            Command::CloseEntrance { ip, why, is_manual: true }
+            Command::CloseEntrance {
+                ip,
+                why,
+                is_manual: true,
+            }
         };
-        let revision = self.0.backend.change(&caller, given, OperatorAction::Propose(command)).await?;
-        Ok(Response::new(v1::SetEntranceResponse { revision: revision.0 }))
+        let revision = self
+            .0
+            .backend
+            .change(&caller, given, OperatorAction::Propose(command))
+            .await?;
+        Ok(Response::new(v1::SetEntranceResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn switch_redis(
@@ -102,9 +148,14 @@ impl MaintenanceService for Service {
         request: Request<v1::SwitchRedisRequest>,
     ) -> Result<Response<v1::SwitchRedisResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let action = OperatorAction::SwitchRedis { to: NodeId(request.to), why: shortened(request.reason) };
+        let action = OperatorAction::SwitchRedis {
+            to: NodeId(request.to),
+            why: shortened(request.reason),
+        };
         let revision = self.0.backend.change(&caller, given, action).await?;
-        Ok(Response::new(v1::SwitchRedisResponse { revision: revision.0 }))
+        Ok(Response::new(v1::SwitchRedisResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn apply_spec(
@@ -113,11 +164,18 @@ impl MaintenanceService for Service {
     ) -> Result<Response<v1::ApplySpecResponse>, Status> {
         let asks_hosts = self.0.may_try_spec(&request).is_ok();
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
-        let _turn = if given.dry_run { Some(self.0.spec_check.lock().await) } else { None };
+        let _turn = if given.dry_run {
+            Some(self.0.spec_check.lock().await)
+        } else {
+            None
+        };
         let wanted = self.parse_spec(&request.spec_json)?;
         let trial = request.trial_ms.map(Duration::from_millis);
         if trial.is_some_and(|duration| !TRIAL_LENGTHS.contains(&duration)) {
-            return Err(invalid("trial_ms", "a trial lasts from one second to one day"));
+            return Err(invalid(
+                "trial_ms",
+                "a trial lasts from one second to one day",
+            ));
         }
         if asks_hosts {
             self.0.backend.require_leader()?;
@@ -135,8 +193,15 @@ impl MaintenanceService for Service {
             Some(duration) => Command::TrySpec { spec, duration },
             None => Command::ApplySpec { spec },
         };
-        let revision = self.0.backend.change(&caller, given, OperatorAction::Propose(command)).await?;
-        Ok(Response::new(v1::ApplySpecResponse { revision: revision.0, changes }))
+        let revision = self
+            .0
+            .backend
+            .change(&caller, given, OperatorAction::Propose(command))
+            .await?;
+        Ok(Response::new(v1::ApplySpecResponse {
+            revision: revision.0,
+            changes,
+        }))
     }
 
     async fn check_spec(
@@ -149,8 +214,14 @@ impl MaintenanceService for Service {
         let state = self.0.backend.linearizable().await?;
         let (revision, spec_revision) = (state.revision.0, state.spec_revision.0);
         let changes = spec_changes(&state, &wanted);
-        let mut warnings: Vec<_> = validate::warnings(&wanted).iter().map(ToString::to_string).collect();
-        let (force, asks_hosts) = (request.get_ref().force, self.0.may_try_spec(&request).is_ok());
+        let mut warnings: Vec<_> = validate::warnings(&wanted)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        let (force, asks_hosts) = (
+            request.get_ref().force,
+            self.0.may_try_spec(&request).is_ok(),
+        );
         let is_relevant = |former: &&Arc<ClusterSpec>| {
             let needs_probes = former.upstreams != wanted.upstreams
                 || former.health != wanted.health
@@ -158,18 +229,31 @@ impl MaintenanceService for Service {
             may_be_refused(former, &wanted, force) || (needs_probes && !force)
         };
         let asks_hosts = asks_hosts && state.wanted_spec().as_ref().is_some_and(is_relevant);
-        let checks = if asks_hosts { self.ask_hosts(&wanted).await } else { Vec::new() };
+        let checks = if asks_hosts {
+            self.ask_hosts(&wanted).await
+        } else {
+            Vec::new()
+        };
         let former = state.wanted_spec();
-        let unservable = former.and_then(|former| refusal_by_hosts(former, &wanted, &checks, force));
-        warnings
-            .extend(former.and_then(|former| profiles::warning(&former.timing(), &wanted.timing(), &checks)));
+        let unservable =
+            former.and_then(|former| refusal_by_hosts(former, &wanted, &checks, force));
+        warnings.extend(
+            former
+                .and_then(|former| profiles::warning(&former.timing(), &wanted.timing(), &checks)),
+        );
         warnings.extend(hosts::failed_probes(&wanted, &checks));
         warnings.extend(hosts::removed_ports(&state, &wanted));
         let broken_routes = hosts::broken_routes(&state, &wanted, &checks);
         // Applies the command to a copy of the state, because a separate check here could diverge from the state machine.
-        let command = Command::ApplySpec { spec: Arc::new(wanted) };
-        let applied = State::clone(&state).apply(revision + 1, &Proposal::by_controller(state.wall, command));
-        let refusal = applied.result.err().map(|refusal| refusal.with_names(|node| state.node_name(node)));
+        let command = Command::ApplySpec {
+            spec: Arc::new(wanted),
+        };
+        let applied =
+            State::clone(&state).apply(revision + 1, &Proposal::by_controller(state.wall, command));
+        let refusal = applied
+            .result
+            .err()
+            .map(|refusal| refusal.with_names(|node| state.node_name(node)));
         let refusal = refusal.or(unservable).unwrap_or_default();
         Ok(Response::new(v1::CheckSpecResponse {
             revision,
@@ -210,15 +294,21 @@ impl Service {
 
     async fn ask_hosts(&self, wanted: &ClusterSpec) -> Vec<v1::HostCheck> {
         let spec_json = String::from_utf8_lossy(&spec::to_json(wanted)).into_owned();
-        let request = v1::CheckHostsRequest { spec_json, ..v1::CheckHostsRequest::default() };
-        self.0.backend.check_hosts(request, Some(wanted.clone())).await
+        let request = v1::CheckHostsRequest {
+            spec_json,
+            ..v1::CheckHostsRequest::default()
+        };
+        self.0
+            .backend
+            .check_hosts(request, Some(wanted.clone()))
+            .await
     }
 }
 
 /// Whether the change is of a kind that the hosts may refuse.
 fn may_be_refused(former: &ClusterSpec, wanted: &ClusterSpec, force: bool) -> bool {
-    let changes_service =
-        (&former.floating_ips, &former.certificates) != (&wanted.floating_ips, &wanted.certificates);
+    let changes_service = (&former.floating_ips, &former.certificates)
+        != (&wanted.floating_ips, &wanted.certificates);
     (changes_service && !force) || former.timing() != wanted.timing()
 }
 
@@ -234,6 +324,11 @@ fn refusal_by_hosts(
 }
 
 fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {
-    let changes = state.wanted_spec().into_iter().flat_map(|former| diff::changes(former, wanted));
-    changes.map(|diff::Change { key, before, after }| v1::SpecChange { key, before, after }).collect()
+    let changes = state
+        .wanted_spec()
+        .into_iter()
+        .flat_map(|former| diff::changes(former, wanted));
+    changes
+        .map(|diff::Change { key, before, after }| v1::SpecChange { key, before, after })
+        .collect()
 }

@@ -46,21 +46,43 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::CheckHostsRequest>,
     ) -> Result<Response<v1::CheckHostsResponse>, Status> {
-        let v1::CheckHostsRequest { test_notifications, spec_json, .. } = request.get_ref();
-        self.0.caller(&request, role(Role::Operator, !test_notifications))?;
+        let v1::CheckHostsRequest {
+            test_notifications,
+            spec_json,
+            ..
+        } = request.get_ref();
+        self.0
+            .caller(&request, role(Role::Operator, !test_notifications))?;
         let mut wanted = None;
         if !spec_json.is_empty() {
             self.0.may_try_spec(&request)?;
             check_json_field("spec_json", spec_json)?;
             wanted = Some(
-                spec::stored_from_json(spec_json.as_bytes()).map_err(|error| invalid("spec_json", error))?,
+                spec::stored_from_json(spec_json.as_bytes())
+                    .map_err(|error| invalid("spec_json", error))?,
             );
         }
-        let hosts = self.0.backend.check_hosts(request.into_inner(), wanted).await;
-        let differences =
-            self.0.backend.local_state().spec.as_ref().map(|spec| hosts::differences(spec, &hosts));
-        let (differences, profiles) = (differences.unwrap_or_default(), crate::profiles::assess(&hosts));
-        Ok(Response::new(v1::CheckHostsResponse { hosts, differences, profiles }))
+        let hosts = self
+            .0
+            .backend
+            .check_hosts(request.into_inner(), wanted)
+            .await;
+        let differences = self
+            .0
+            .backend
+            .local_state()
+            .spec
+            .as_ref()
+            .map(|spec| hosts::differences(spec, &hosts));
+        let (differences, profiles) = (
+            differences.unwrap_or_default(),
+            crate::profiles::assess(&hosts),
+        );
+        Ok(Response::new(v1::CheckHostsResponse {
+            hosts,
+            differences,
+            profiles,
+        }))
     }
 
     async fn put_node(
@@ -69,10 +91,16 @@ impl MembershipService for Service {
     ) -> Result<Response<v1::PutNodeResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         check_json_field("node_json", &request.node_json)?;
-        let node: NodeSpec =
-            serde_json::from_str(&request.node_json).map_err(|error| invalid("node_json", error))?;
-        let revision = self.0.backend.change(&caller, given, OperatorAction::PutNode(node)).await?;
-        Ok(Response::new(v1::PutNodeResponse { revision: revision.0 }))
+        let node: NodeSpec = serde_json::from_str(&request.node_json)
+            .map_err(|error| invalid("node_json", error))?;
+        let revision = self
+            .0
+            .backend
+            .change(&caller, given, OperatorAction::PutNode(node))
+            .await?;
+        Ok(Response::new(v1::PutNodeResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn retire_node(
@@ -82,7 +110,10 @@ impl MembershipService for Service {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let node = NodeId(request.node);
         let (revision, done) = self.0.backend.retire_node(&caller, given, node).await?;
-        Ok(Response::new(v1::RetireNodeResponse { revision: revision.0, done }))
+        Ok(Response::new(v1::RetireNodeResponse {
+            revision: revision.0,
+            done,
+        }))
     }
 
     async fn transfer_leadership(
@@ -91,7 +122,10 @@ impl MembershipService for Service {
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
         let v1::TransferLeadershipRequest { node, dry_run } = *request.get_ref();
         let caller = self.0.caller(&request, role(Role::Operator, dry_run))?;
-        self.0.backend.transfer_leadership(&caller, NodeId(node), dry_run).await?;
+        self.0
+            .backend
+            .transfer_leadership(&caller, NodeId(node), dry_run)
+            .await?;
         Ok(Response::new(v1::TransferLeadershipResponse {}))
     }
 
@@ -117,8 +151,14 @@ impl MembershipService for Service {
     ) -> Result<Response<v1::WithdrawCertificateResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let serial = parsed("serial", &request.serial)?;
-        let revision = self.0.backend.withdraw_certificate(&caller, given, serial, request.reason).await?;
-        Ok(Response::new(v1::WithdrawCertificateResponse { revision: revision.0 }))
+        let revision = self
+            .0
+            .backend
+            .withdraw_certificate(&caller, given, serial, request.reason)
+            .await?;
+        Ok(Response::new(v1::WithdrawCertificateResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn list_server_certificates(
@@ -134,8 +174,14 @@ impl MembershipService for Service {
         request: Request<v1::RenewServerCertificatesRequest>,
     ) -> Result<Response<v1::RenewServerCertificatesResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let revision = self.0.backend.renew_server_certificates(&caller, given, request.hosts).await?;
-        Ok(Response::new(v1::RenewServerCertificatesResponse { revision: revision.0 }))
+        let revision = self
+            .0
+            .backend
+            .renew_server_certificates(&caller, given, request.hosts)
+            .await?;
+        Ok(Response::new(v1::RenewServerCertificatesResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn import_server_certificate(
@@ -143,16 +189,28 @@ impl MembershipService for Service {
         request: Request<v1::ImportServerCertificateRequest>,
     ) -> Result<Response<v1::ImportServerCertificateResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
-        let revision =
-            self.0.backend.import_server_certificate(&caller, given, request.chain, request.key).await?;
-        Ok(Response::new(v1::ImportServerCertificateResponse { revision: revision.0 }))
+        let revision = self
+            .0
+            .backend
+            .import_server_certificate(&caller, given, request.chain, request.key)
+            .await?;
+        Ok(Response::new(v1::ImportServerCertificateResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn install_certificate(
         &self,
         request: Request<v1::InstallCertificateRequest>,
     ) -> Result<Response<v1::InstallCertificateResponse>, Status> {
-        let caller = self.0.caller(&request, role(Role::Admin, request.get_ref().dry_run))?;
-        Ok(Response::new(self.0.backend.install_certificate(&caller, request.into_inner()).await?))
+        let caller = self
+            .0
+            .caller(&request, role(Role::Admin, request.get_ref().dry_run))?;
+        Ok(Response::new(
+            self.0
+                .backend
+                .install_certificate(&caller, request.into_inner())
+                .await?,
+        ))
     }
 }

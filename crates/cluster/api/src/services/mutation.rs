@@ -40,7 +40,8 @@ impl Context {
     ) -> Result<(String, Mutation, T), Status> {
         let (head, mut message) = (head(&request), request.into_inner());
         let given = message.take_mutation().unwrap_or_default();
-        let (caller, mutation) = self.mutation(&head, needed, given, T::NAME, &message.encode_to_vec())?;
+        let (caller, mutation) =
+            self.mutation(&head, needed, given, T::NAME, &message.encode_to_vec())?;
         Ok((caller, mutation, message))
     }
 
@@ -55,7 +56,9 @@ impl Context {
     ) -> Result<(String, Mutation), Status> {
         let caller = self.authorise(head, role(needed, given.dry_run))?;
         let request = if given.request_id.is_empty() {
-            head.metadata().get(CALL_ID).and_then(|id| RequestId::new(id.to_str().ok()?))
+            head.metadata()
+                .get(CALL_ID)
+                .and_then(|id| RequestId::new(id.to_str().ok()?))
         } else {
             let too_long = || invalid("mutation.request_id", "longer than 64 bytes; use a UUID");
             Some(RequestId::new(given.request_id.as_str()).ok_or_else(too_long)?)
@@ -73,15 +76,26 @@ impl Context {
 
 fn preconditions(given: &v1::Mutation) -> Result<Vec<Precondition>, Status> {
     let mut found = Vec::new();
-    let mut require = |object, revision| found.push(Precondition { object, revision: Revision(revision) });
+    let mut require = |object, revision| {
+        found.push(Precondition {
+            object,
+            revision: Revision(revision),
+        })
+    };
     if let Some(revision) = given.expected_spec_revision {
         require(StateObject::Spec, revision);
     }
     for (name, revision) in &given.expected_floating_ip_revisions {
-        require(StateObject::FloatingIp(parsed("mutation.expected_floating_ip_revisions", name)?), *revision);
+        require(
+            StateObject::FloatingIp(parsed("mutation.expected_floating_ip_revisions", name)?),
+            *revision,
+        );
     }
     for (name, revision) in &given.expected_upstream_revisions {
-        require(StateObject::Upstream(parsed("mutation.expected_upstream_revisions", name)?), *revision);
+        require(
+            StateObject::Upstream(parsed("mutation.expected_upstream_revisions", name)?),
+            *revision,
+        );
     }
     Ok(found)
 }

@@ -13,8 +13,8 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 use twinsite_controller::OperatorAction;
 use twinsite_model::{
-    FailoverStats, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, Operation, OperationId, Role,
-    SafetyRule, State,
+    FailoverStats, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, Operation, OperationId,
+    Role, SafetyRule, State,
 };
 
 /// Default and maximum duration of `WaitOperation`.
@@ -42,12 +42,22 @@ impl Service {
             to: match wanted.to {
                 None => MoveTarget::Best,
                 Some(To::Site(site)) => MoveTarget::Site(parsed("move.site", &site)?),
-                Some(To::Node(node)) => MoveTarget::Node(self.node_id(&parsed("move.node", &node)?).await?),
+                Some(To::Node(node)) => {
+                    MoveTarget::Node(self.node_id(&parsed("move.node", &node)?).await?)
+                }
             },
-            overrides: wanted.overrides.iter().map(|name| rule(name)).collect::<Result<_, _>>()?,
+            overrides: wanted
+                .overrides
+                .iter()
+                .map(|name| rule(name))
+                .collect::<Result<_, _>>()?,
             closes: wanted.close,
         };
-        Ok(self.0.backend.move_ip(caller, mutation, request, wanted.plan_only).await?)
+        Ok(self
+            .0
+            .backend
+            .move_ip(caller, mutation, request, wanted.plan_only)
+            .await?)
     }
 
     /// Looks a node up by name. Only a confirmed state rejects a name, because a follower may lag behind.
@@ -55,27 +65,41 @@ impl Service {
         let find = |state: &State| Some(state.spec.as_ref()?.node_named(name)?.id);
         match find(&self.0.backend.local_state()) {
             Some(id) => Ok(id),
-            None => find(&*self.0.backend.linearizable().await?)
-                .ok_or_else(|| ApiError::new(ErrorReason::UnknownNode, format!("there is no node `{name}`"))),
+            None => find(&*self.0.backend.linearizable().await?).ok_or_else(|| {
+                ApiError::new(
+                    ErrorReason::UnknownNode,
+                    format!("there is no node `{name}`"),
+                )
+            }),
         }
     }
 }
 
 /// Returns the role that a move needs. A plan-only request is read-only.
 fn move_role(wanted: Option<&v1::Move>) -> Role {
-    role(Role::Operator, wanted.is_some_and(|wanted| wanted.plan_only))
+    role(
+        Role::Operator,
+        wanted.is_some_and(|wanted| wanted.plan_only),
+    )
 }
 
 fn find(state: &State, id: OperationId) -> Result<&Operation, ApiError> {
-    let unknown =
-        || ApiError::new(ErrorReason::UnknownOperation, format!("operation {id} is not remembered"));
+    let unknown = || {
+        ApiError::new(
+            ErrorReason::UnknownOperation,
+            format!("operation {id} is not remembered"),
+        )
+    };
     state.operation(id).ok_or_else(unknown)
 }
 
 fn rule(name: &str) -> Result<SafetyRule, Status> {
     SafetyRule::named(name).ok_or_else(|| {
         let known: Vec<_> = SafetyRule::ALL.iter().map(|rule| rule.as_str()).collect();
-        invalid("move.overrides", format!("there is no rule `{name}`; there are: {}", known.join(", ")))
+        invalid(
+            "move.overrides",
+            format!("there is no rule `{name}`; there are: {}", known.join(", ")),
+        )
     })
 }
 
@@ -87,7 +111,9 @@ impl OperationService for Service {
     ) -> Result<Response<v1::SwitchoverResponse>, Status> {
         let needed = move_role(request.get_ref().r#move.as_ref());
         let (caller, given, request) = self.0.change(request, needed)?;
-        let answer = self.move_ip(&caller, MoveKind::Switchover, given, request.r#move).await?;
+        let answer = self
+            .move_ip(&caller, MoveKind::Switchover, given, request.r#move)
+            .await?;
         Ok(Response::new(v1::SwitchoverResponse {
             revision: answer.revision.0,
             operation: answer.operation.map_or(0, |operation| operation.0),
@@ -101,7 +127,9 @@ impl OperationService for Service {
     ) -> Result<Response<v1::FailoverResponse>, Status> {
         let needed = move_role(request.get_ref().r#move.as_ref());
         let (caller, given, request) = self.0.change(request, needed)?;
-        let answer = self.move_ip(&caller, MoveKind::Failover, given, request.r#move).await?;
+        let answer = self
+            .move_ip(&caller, MoveKind::Failover, given, request.r#move)
+            .await?;
         Ok(Response::new(v1::FailoverResponse {
             revision: answer.revision.0,
             operation: answer.operation.map_or(0, |operation| operation.0),
@@ -109,12 +137,20 @@ impl OperationService for Service {
         }))
     }
 
-    async fn abort(&self, request: Request<v1::AbortRequest>) -> Result<Response<v1::AbortResponse>, Status> {
+    async fn abort(
+        &self,
+        request: Request<v1::AbortRequest>,
+    ) -> Result<Response<v1::AbortResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let ip = floating_ip(&self.0.backend.local_state(), &request.floating_ip)?;
-        let action = OperatorAction::Abort { ip, detail: shortened(request.reason) };
+        let action = OperatorAction::Abort {
+            ip,
+            detail: shortened(request.reason),
+        };
         let revision = self.0.backend.change(&caller, given, action).await?;
-        Ok(Response::new(v1::AbortResponse { revision: revision.0 }))
+        Ok(Response::new(v1::AbortResponse {
+            revision: revision.0,
+        }))
     }
 
     async fn get_operation(
@@ -136,10 +172,20 @@ impl OperationService for Service {
         request: Request<v1::WaitOperationRequest>,
     ) -> Result<Response<v1::WaitOperationResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        let v1::WaitOperationRequest { operation, timeout_ms } = request.into_inner();
-        let wait = if timeout_ms == 0 { WAIT_DEFAULT } else { Duration::from_millis(timeout_ms) };
+        let v1::WaitOperationRequest {
+            operation,
+            timeout_ms,
+        } = request.into_inner();
+        let wait = if timeout_ms == 0 {
+            WAIT_DEFAULT
+        } else {
+            Duration::from_millis(timeout_ms)
+        };
         if wait > WAIT_MAX {
-            return Err(invalid("timeout_ms", "at most one hour is allowed; call again after that"));
+            return Err(invalid(
+                "timeout_ms",
+                "at most one hour is allowed; call again after that",
+            ));
         }
         let (backend, deadline) = (&self.0.backend, Instant::now() + wait);
         let (_, mut changes) = self.0.hub.subscribe(None)?;
@@ -153,9 +199,12 @@ impl OperationService for Service {
                     revision: state.revision.0,
                 }));
             }
-            let is_idle = timeout_at(deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL), changes.next())
-                .await
-                .is_err();
+            let is_idle = timeout_at(
+                deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL),
+                changes.next(),
+            )
+            .await
+            .is_err();
             if is_idle && !backend.quorum().0 {
                 return Err(backend.no_quorum().into());
             }
@@ -169,14 +218,32 @@ impl OperationService for Service {
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
-        let running = state.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
-        let v1::ListOperationsRequest { page_size, after, .. } = request.into_inner();
-        let (operations, next) =
-            page(state.history.iter().map(AsRef::as_ref).chain(running), |it| it.id.0, page_size, after);
+        let running = state
+            .floating_ips
+            .values()
+            .filter_map(|ip| ip.operation.as_ref());
+        let v1::ListOperationsRequest {
+            page_size, after, ..
+        } = request.into_inner();
+        let (operations, next) = page(
+            state.history.iter().map(AsRef::as_ref).chain(running),
+            |it| it.id.0,
+            page_size,
+            after,
+        );
         Ok(Response::new(v1::ListOperationsResponse {
             next,
-            outages: state.outages.entries.iter().filter(|_| after == 0).map(convert::outage_to_pb).collect(),
-            operations: operations.into_iter().map(|operation| operation_to_pb(&state, operation)).collect(),
+            outages: state
+                .outages
+                .entries
+                .iter()
+                .filter(|_| after == 0)
+                .map(convert::outage_to_pb)
+                .collect(),
+            operations: operations
+                .into_iter()
+                .map(|operation| operation_to_pb(&state, operation))
+                .collect(),
             revision: state.revision.0,
         }))
     }
@@ -189,6 +256,10 @@ impl OperationService for Service {
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let rows = failover_stats_to_pb(&FailoverStats::of(&state));
         let availability = convert::availability_to_pb(&state, self.0.backend.now());
-        Ok(Response::new(v1::GetLedgerResponse { rows, revision: state.revision.0, availability }))
+        Ok(Response::new(v1::GetLedgerResponse {
+            rows,
+            revision: state.revision.0,
+            availability,
+        }))
     }
 }

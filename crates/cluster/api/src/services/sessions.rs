@@ -21,7 +21,11 @@ impl SessionService for Service {
     ) -> Result<Response<v1::ListPinsResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let request = request.into_inner();
-        let size = if request.page_size == 0 { PAGE } else { request.page_size.min(PAGE_MAX) };
+        let size = if request.page_size == 0 {
+            PAGE
+        } else {
+            request.page_size.min(PAGE_MAX)
+        };
         let after = if request.after.is_empty() {
             None
         } else {
@@ -33,17 +37,26 @@ impl SessionService for Service {
             Some(RoomKey(key))
         };
         let pins = self.0.backend.pins();
-        let mut rest = pins.into_iter().filter(|pin| after.is_none_or(|after| pin.room > after));
+        let mut rest = pins
+            .into_iter()
+            .filter(|pin| after.is_none_or(|after| pin.room > after));
         let page: Vec<_> = rest.by_ref().take(size as usize).collect();
         let more = rest.next().is_some();
-        let next = page.last().filter(|_| more).map(|pin| pin.room.0.to_vec()).unwrap_or_default();
+        let next = page
+            .last()
+            .filter(|_| more)
+            .map(|pin| pin.room.0.to_vec())
+            .unwrap_or_default();
         let pins = page.into_iter().map(|pin| v1::RoomPin {
             room: pin.room.0.to_vec(),
             upstream: pin.upstream.to_string(),
             token: Some(token_to_pb(pin.token)),
             participants: pin.participants,
         });
-        Ok(Response::new(v1::ListPinsResponse { pins: pins.collect(), next }))
+        Ok(Response::new(v1::ListPinsResponse {
+            pins: pins.collect(),
+            next,
+        }))
     }
 
     async fn list_connections(
@@ -66,11 +79,27 @@ impl SessionService for Service {
         &self,
         request: Request<v1::MoveRoomRequest>,
     ) -> Result<Response<v1::MoveRoomResponse>, Status> {
-        let caller = self.0.caller(&request, role(Role::Operator, request.get_ref().dry_run))?;
-        let v1::MoveRoomRequest { room, from, to, dry_run } = request.into_inner();
-        let room = room.as_slice().try_into().map_err(|_| invalid("room", "a room key has 16 bytes"))?;
+        let caller = self
+            .0
+            .caller(&request, role(Role::Operator, request.get_ref().dry_run))?;
+        let v1::MoveRoomRequest {
+            room,
+            from,
+            to,
+            dry_run,
+        } = request.into_inner();
+        let room = room
+            .as_slice()
+            .try_into()
+            .map_err(|_| invalid("room", "a room key has 16 bytes"))?;
         let (from, to) = (parsed("from", &from)?, parsed("to", &to)?);
-        let upstream = self.0.backend.move_room(&caller, RoomKey(room), from, to, dry_run).await?;
-        Ok(Response::new(v1::MoveRoomResponse { upstream: upstream.to_string() }))
+        let upstream = self
+            .0
+            .backend
+            .move_room(&caller, RoomKey(room), from, to, dry_run)
+            .await?;
+        Ok(Response::new(v1::MoveRoomResponse {
+            upstream: upstream.to_string(),
+        }))
     }
 }

@@ -44,18 +44,26 @@ pub(super) async fn start(
     if from.is_some() && check_position(&backend.local_state(), &request).is_err() {
         check_position(&*backend.linearizable().await?, &request)?;
     }
-    let permit = Arc::clone(&context.watchers).try_acquire_owned().map_err(|_| {
-        ApiError::new(
-            ErrorReason::Busy,
-            format!("this node has {WATCHERS_MAX} watchers: watch at another node"),
-        )
-    })?;
+    let permit = Arc::clone(&context.watchers)
+        .try_acquire_owned()
+        .map_err(|_| {
+            ApiError::new(
+                ErrorReason::Busy,
+                format!("this node has {WATCHERS_MAX} watchers: watch at another node"),
+            )
+        })?;
     let (snapshot, changes) = context.hub.subscribe(from)?;
     let first = snapshot.map(|state| Message::Snapshot(state_to_pb(&state)));
     let (sender, receiver) = mpsc::channel(QUEUE + 1);
     // The last slot is reserved, so that even a watcher with a full queue gets the reason for its end.
     let last_slot = sender.clone().try_reserve_owned();
-    let mut watcher = Watcher { backend, changes, filter, needs_quorum, sender };
+    let mut watcher = Watcher {
+        backend,
+        changes,
+        filter,
+        needs_quorum,
+        sender,
+    };
     tokio::spawn(async move {
         if let (Err(error), Ok(slot)) = (watcher.feed(first).await, last_slot) {
             slot.send(Err(error.into()));
@@ -69,14 +77,25 @@ pub(super) async fn start(
 fn check_position(state: &State, request: &v1::WatchRequest) -> Result<(), ApiError> {
     let (revision, generation) = (state.revision.0, state.generation.0);
     let problem = if request.generation != 0 && request.generation != generation {
-        format!("the cluster is in generation {generation}, not in {}", request.generation)
+        format!(
+            "the cluster is in generation {generation}, not in {}",
+            request.generation
+        )
     } else if request.from_revision > revision {
-        format!("the cluster has no revision {}, its newest is {revision}", request.from_revision)
+        format!(
+            "the cluster has no revision {}, its newest is {revision}",
+            request.from_revision
+        )
     } else {
         return Ok(());
     };
-    let error = ApiError::new(ErrorReason::UnknownRevision, format!("{problem}: watch from 0"));
-    Err(error.with("revision", revision).with("generation", generation))
+    let error = ApiError::new(
+        ErrorReason::UnknownRevision,
+        format!("{problem}: watch from 0"),
+    );
+    Err(error
+        .with("revision", revision)
+        .with("generation", generation))
 }
 
 /// Selects the events of a watch. Kinds are field numbers of `Event`.
@@ -89,9 +108,15 @@ struct EventFilter {
 impl EventFilter {
     fn of(request: &v1::WatchRequest, state: &State) -> Result<Self, Status> {
         let numbers = |field: &str, kinds: &[String]| -> Result<_, Status> {
-            kinds.iter().map(|kind| kind_number_of(kind).map_err(|problem| invalid(field, problem))).collect()
+            kinds
+                .iter()
+                .map(|kind| kind_number_of(kind).map_err(|problem| invalid(field, problem)))
+                .collect()
         };
-        let floating_ips = request.floating_ips.iter().map(|name| floating_ip(state, name));
+        let floating_ips = request
+            .floating_ips
+            .iter()
+            .map(|name| floating_ip(state, name));
         Ok(Self {
             kinds: numbers("kinds", &request.kinds)?,
             excluded_kinds: numbers("excluded_kinds", &request.excluded_kinds)?,
@@ -101,12 +126,20 @@ impl EventFilter {
 
     /// Returns the change with the selected events; `None` if the filter removes all of them.
     fn apply(&self, item: &RevisionEvents) -> Option<v1::Change> {
-        let selected = item.events.iter().zip(item.wire()).filter(|(event, (kind, _))| {
-            let has_address = || event.floating_ip().is_some_and(|ip| self.floating_ips.contains(ip));
-            (self.kinds.is_empty() || self.kinds.contains(kind))
-                && !self.excluded_kinds.contains(kind)
-                && (self.floating_ips.is_empty() || has_address())
-        });
+        let selected = item
+            .events
+            .iter()
+            .zip(item.wire())
+            .filter(|(event, (kind, _))| {
+                let has_address = || {
+                    event
+                        .floating_ip()
+                        .is_some_and(|ip| self.floating_ips.contains(ip))
+                };
+                (self.kinds.is_empty() || self.kinds.contains(kind))
+                    && !self.excluded_kinds.contains(kind)
+                    && (self.floating_ips.is_empty() || has_address())
+            });
         let events: Vec<_> = selected.map(|(_, (_, wire))| wire.clone()).collect();
         let selects_all =
             self.kinds.is_empty() && self.excluded_kinds.is_empty() && self.floating_ips.is_empty();
@@ -134,11 +167,14 @@ impl Watcher {
         let mut bookmark_at = Instant::now() + BOOKMARK_AFTER;
         loop {
             if let Some(message) = next {
-                let message = Ok(v1::WatchResponse { message: Some(message) });
+                let message = Ok(v1::WatchResponse {
+                    message: Some(message),
+                });
                 if let Err(SendTimeoutError::Timeout(_)) =
                     self.sender.send_timeout(message, STUCK_AFTER).await
                 {
-                    let problem = "no message was read for 10 s; resume from the last revision received";
+                    let problem =
+                        "no message was read for 10 s; resume from the last revision received";
                     return Err(ApiError::new(ErrorReason::SlowReader, problem));
                 }
                 bookmark_at = Instant::now() + BOOKMARK_AFTER;
@@ -149,7 +185,12 @@ impl Watcher {
             };
             next = match change {
                 Ok(Some(item)) => self.filter.apply(&*item?).map(Message::Change),
-                Ok(None) => return Err(ApiError::new(ErrorReason::Unavailable, "the node is shutting down")),
+                Ok(None) => {
+                    return Err(ApiError::new(
+                        ErrorReason::Unavailable,
+                        "the node is shutting down",
+                    ));
+                }
                 Err(_) => Some(Message::Bookmark(self.bookmark()?)),
             };
         }

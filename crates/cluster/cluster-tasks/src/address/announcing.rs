@@ -15,13 +15,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-use twinsite_announce::{Announcement, FloatingIpObservation, ObservedLocation, ReconcileResult, decide};
+use twinsite_announce::{
+    Announcement, FloatingIpObservation, ObservedLocation, ReconcileResult, decide,
+};
 use twinsite_consensus::Consensus;
 use twinsite_controller::{OutsideView, RoutingView};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Step, StepResult,
-    Token, UpstreamName,
+    ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Step,
+    StepResult, Token, UpstreamName,
 };
 
 /// Interval between comparisons of the announced and the desired address when no event triggers one.
@@ -31,7 +33,10 @@ const COMPARE_EVERY: Duration = Duration::from_secs(1);
 pub trait InstanceClient: Send + 'static {
     /// Compares each instance's announcement with `wanted` and writes the differences. Returns `None` if the
     /// process is shutting down.
-    fn deliver(&mut self, wanted: Announcement) -> impl Future<Output = Option<Vec<ReconcileResult>>> + Send;
+    fn deliver(
+        &mut self,
+        wanted: Announcement,
+    ) -> impl Future<Output = Option<Vec<ReconcileResult>>> + Send;
 
     /// Requests an immediate read-back, because this node or another node of the site has changed the announcement.
     fn read_soon(&self);
@@ -66,7 +71,9 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
         let mut failures = BTreeMap::new();
         loop {
             if let Some(wanted) = self.desired_announcement() {
-                let Some(done) = self.instances.deliver(wanted).await else { return };
+                let Some(done) = self.instances.deliver(wanted).await else {
+                    return;
+                };
                 self.record_delivery(&wanted, &done, &mut failures);
             }
             if failures.is_empty() {
@@ -120,7 +127,9 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
         let spec = state.spec.as_ref()?;
         let seen = AddressObservations {
             held: |ip: &FloatingIpName| {
-                self.ip_driver.of(ip).and_then(|ip_driver| ip_driver.observe().attached)
+                self.ip_driver
+                    .of(ip)
+                    .and_then(|ip_driver| ip_driver.observe().attached)
             },
             outside: self
                 .outside
@@ -137,7 +146,10 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
                 Some(seen) => seen.to,
                 None => self.routes.of::<M>(ip, spec.timing().lease),
             },
-            cut_off: self.quorum.age::<M>().is_some_and(|age| age > spec.timing().lease),
+            cut_off: self
+                .quorum
+                .age::<M>()
+                .is_some_and(|age| age > spec.timing().lease),
         };
         desired_announcement(&state, self.me, &seen)
     }
@@ -168,10 +180,20 @@ fn desired_announcement(
     let site = spec.site(&spec.node(me)?.site)?;
     let observed = spec.first_entrances().map(|ip| {
         let seen = observed_location(state, spec, &site.name, ip, sight);
-        FloatingIpObservation { address: ip.address, seen }
+        FloatingIpObservation {
+            address: ip.address,
+            seen,
+        }
     });
-    let address = decide(site.announce, site.announced_ip, &observed.collect::<Vec<_>>())?;
-    Some(Announcement { address, token: state.session_token() })
+    let address = decide(
+        site.announce,
+        site.announced_ip,
+        &observed.collect::<Vec<_>>(),
+    )?;
+    Some(Announcement {
+        address,
+        token: state.session_token(),
+    })
 }
 
 /// Returns the observed location of an address. Ignores a response under a token older than the committed
@@ -189,7 +211,13 @@ fn observed_location(
     let (is_routed, ip) = (ip.provider.is_routed(), &ip.name);
     let owner = state.owner(ip);
     let is_at = |node: NodeId| spec.node(node).is_some_and(|node| node.site == *here);
-    let at = |is_here: bool| if is_here { ObservedLocation::Here } else { ObservedLocation::Elsewhere };
+    let at = |is_here: bool| {
+        if is_here {
+            ObservedLocation::Here
+        } else {
+            ObservedLocation::Elsewhere
+        }
+    };
     let is_newest = |token: Token| {
         owner.is_none_or(|owner| token >= owner.token)
             || DisabledRules::for_thread().has(DisabledRule::OldAnswerCounts)
@@ -199,7 +227,9 @@ fn observed_location(
     {
         return at(is_at(owner.node));
     }
-    let nowhere = ObservedLocation::Nowhere { expected_here: owner.is_some_and(|owner| is_at(owner.node)) };
+    let nowhere = ObservedLocation::Nowhere {
+        expected_here: owner.is_some_and(|owner| is_at(owner.node)),
+    };
     if is_routed {
         // Every candidate has a routed address bound, so holding it or probing it locally proves no location.
         // Packets go where the provider routes them. A site gives the address up as soon as another site owns it,
@@ -209,7 +239,9 @@ fn observed_location(
     }
     match ((sight.held)(ip), sight.outside.get(ip)) {
         (Some(token), _) if is_newest(token) => ObservedLocation::Here,
-        (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => at(is_at(*node)),
+        (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => {
+            at(is_at(*node))
+        }
         // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a whole
         // lease, so this site is partitioned. It does not hold the address, whether or not another site does.
         (None, Some(OutsideView::Silent { .. })) if sight.cut_off => ObservedLocation::Elsewhere,
@@ -227,8 +259,14 @@ fn observed_location(
 fn observed_owner(state: &State, ip: &FloatingIpName) -> Option<NodeId> {
     let owner = state.owner(ip)?;
     let running = state.floating_ips.get(ip)?.operation.as_ref();
-    let made = running.filter(|made| made.token == Some(owner.token)).or_else(|| state.move_to(ip, owner))?;
-    matches!(made.step(Step::Observe)?.finished, Some((_, StepResult::Done))).then_some(owner.node)
+    let made = running
+        .filter(|made| made.token == Some(owner.token))
+        .or_else(|| state.move_to(ip, owner))?;
+    matches!(
+        made.step(Step::Observe)?.finished,
+        Some((_, StepResult::Done))
+    )
+    .then_some(owner.node)
 }
 
 #[cfg(test)]
@@ -247,7 +285,8 @@ mod tests {
         let text = include_str!("../../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
         let mut second = spec.floating_ips[0].clone();
-        (second.name, second.address) = ("second".parse().unwrap(), "203.0.113.99".parse().unwrap());
+        (second.name, second.address) =
+            ("second".parse().unwrap(), "203.0.113.99".parse().unwrap());
         spec.floating_ips.truncate(1);
         spec.floating_ips.push(second);
         for site in spec.sites.iter_mut().filter(|site| !site.witness) {
@@ -257,18 +296,25 @@ mod tests {
     }
 
     fn owned(spec: &ClusterSpec, moves: u64, owners: &[(NodeId, u64)]) -> State {
-        let entries = spec.floating_ips.iter().zip(owners).map(|(ip, (node, epoch))| {
-            let owner = Owner {
-                node: *node,
-                incarnation: Incarnation(1),
-                token: Token::new(1, *epoch),
-                since: WallTime::default(),
-                revoked: false,
-            };
-            let entry =
-                FloatingIpState { epoch: Epoch(*epoch), owner: Some(owner), ..FloatingIpState::default() };
-            (ip.name.clone(), entry)
-        });
+        let entries = spec
+            .floating_ips
+            .iter()
+            .zip(owners)
+            .map(|(ip, (node, epoch))| {
+                let owner = Owner {
+                    node: *node,
+                    incarnation: Incarnation(1),
+                    token: Token::new(1, *epoch),
+                    since: WallTime::default(),
+                    revoked: false,
+                };
+                let entry = FloatingIpState {
+                    epoch: Epoch(*epoch),
+                    owner: Some(owner),
+                    ..FloatingIpState::default()
+                };
+                (ip.name.clone(), entry)
+            });
         State {
             spec: Some(Arc::new(spec.clone())),
             moves: Epoch(moves),
@@ -278,17 +324,24 @@ mod tests {
     }
 
     fn answered(node: NodeId, epoch: u64) -> OutsideView {
-        OutsideView::Answered { node, token: Token::new(1, epoch) }
+        OutsideView::Answered {
+            node,
+            token: Token::new(1, epoch),
+        }
     }
 
     fn silent() -> OutsideView {
-        OutsideView::Silent { port: None, detail: String::new() }
+        OutsideView::Silent {
+            port: None,
+            detail: String::new(),
+        }
     }
 
     /// Returns a local node and a node at another site.
     fn here_and_far(spec: &ClusterSpec) -> (NodeId, NodeId) {
         let here = &spec.nodes[0];
-        let may = |far: &&twinsite_model::spec::NodeSpec| far.site != here.site && far.kind.may_own();
+        let may =
+            |far: &&twinsite_model::spec::NodeSpec| far.site != here.site && far.kind.may_own();
         (here.id, spec.nodes.iter().find(may).unwrap().id)
     }
 
@@ -300,20 +353,37 @@ mod tests {
         let state = owned(&spec, 4, &[(here, 4)]);
         let at = |site: &SiteName, held: Option<u64>, outside: Option<OutsideView>, cut_off| {
             let held = |_: &FloatingIpName| held.map(|epoch| Token::new(1, epoch));
-            let outside = outside.map(|outside| (ip.name.clone(), outside)).into_iter().collect();
+            let outside = outside
+                .map(|outside| (ip.name.clone(), outside))
+                .into_iter()
+                .collect();
             observed_location(
                 &state,
                 &spec,
                 site,
                 ip,
-                &AddressObservations { held, outside, routed_to: |_: &FloatingIpName| None, cut_off },
+                &AddressObservations {
+                    held,
+                    outside,
+                    routed_to: |_: &FloatingIpName| None,
+                    cut_off,
+                },
             )
         };
         let of = |held, outside, cut_off| at(site, held, outside, cut_off);
-        let nowhere = ObservedLocation::Nowhere { expected_here: true };
+        let nowhere = ObservedLocation::Nowhere {
+            expected_here: true,
+        };
         assert_eq!(of(Some(4), None, false), ObservedLocation::Here);
-        assert_eq!(of(Some(3), Some(answered(far, 4)), false), nowhere, "held, and on its way out");
-        assert_eq!(of(None, Some(answered(here, 4)), false), ObservedLocation::Here);
+        assert_eq!(
+            of(Some(3), Some(answered(far, 4)), false),
+            nowhere,
+            "held, and on its way out"
+        );
+        assert_eq!(
+            of(None, Some(answered(here, 4)), false),
+            ObservedLocation::Here
+        );
         assert_eq!(of(None, Some(answered(here, 3)), false), nowhere);
         assert_eq!(
             of(None, Some(answered(far, 5)), false),
@@ -331,7 +401,9 @@ mod tests {
         let elsewhere = &spec.node(far).unwrap().site;
         assert_eq!(
             at(elsewhere, None, Some(silent()), false),
-            ObservedLocation::Nowhere { expected_here: false }
+            ObservedLocation::Nowhere {
+                expected_here: false
+            }
         );
     }
 
@@ -370,20 +442,38 @@ mod tests {
                 state.history = [Arc::new(made)].into_iter().collect();
             } else {
                 let entry = state.floating_ips.get(&ip.name).unwrap().clone();
-                state
-                    .floating_ips
-                    .insert(ip.name.clone(), FloatingIpState { operation: Some(made), ..entry });
+                state.floating_ips.insert(
+                    ip.name.clone(),
+                    FloatingIpState {
+                        operation: Some(made),
+                        ..entry
+                    },
+                );
             }
             let outside = BTreeMap::from([(ip.name.clone(), silent())]);
             let (held, routed_to) = (|_: &FloatingIpName| None, |_: &FloatingIpName| None);
-            let sight = AddressObservations { held, outside, routed_to, cut_off: false };
+            let sight = AddressObservations {
+                held,
+                outside,
+                routed_to,
+                cut_off: false,
+            };
             observed_location(&state, &spec, site, ip, &sight)
         };
         let nowhere = |expected_here| ObservedLocation::Nowhere { expected_here };
         for has_ended in [false, true] {
-            assert_eq!(located(far, Some(StepResult::Done), has_ended), ObservedLocation::Elsewhere);
-            assert_eq!(located(far, Some(StepResult::TimedOut), has_ended), nowhere(false));
-            assert_eq!(located(here, Some(StepResult::Done), has_ended), nowhere(true));
+            assert_eq!(
+                located(far, Some(StepResult::Done), has_ended),
+                ObservedLocation::Elsewhere
+            );
+            assert_eq!(
+                located(far, Some(StepResult::TimedOut), has_ended),
+                nowhere(false)
+            );
+            assert_eq!(
+                located(here, Some(StepResult::Done), has_ended),
+                nowhere(true)
+            );
         }
         assert_eq!(located(far, None, false), nowhere(false));
     }
@@ -406,14 +496,32 @@ mod tests {
                 &spec,
                 site,
                 ip,
-                &AddressObservations { held, outside, routed_to, cut_off: false },
+                &AddressObservations {
+                    held,
+                    outside,
+                    routed_to,
+                    cut_off: false,
+                },
             )
         };
         let of = |to| owned_by(here, to);
-        assert_eq!(owned_by(far, Some(here)), ObservedLocation::Elsewhere, "the provider is moving it");
+        assert_eq!(
+            owned_by(far, Some(here)),
+            ObservedLocation::Elsewhere,
+            "the provider is moving it"
+        );
         assert_eq!(of(Some(here)), ObservedLocation::Here);
-        assert_eq!(of(Some(far)), ObservedLocation::Elsewhere, "the holder does not matter");
-        assert_eq!(of(None), ObservedLocation::Nowhere { expected_here: true });
+        assert_eq!(
+            of(Some(far)),
+            ObservedLocation::Elsewhere,
+            "the holder does not matter"
+        );
+        assert_eq!(
+            of(None),
+            ObservedLocation::Nowhere {
+                expected_here: true
+            }
+        );
     }
 
     /// Tokens of two addresses are not comparable. An address that rarely moved must not wait for one that moved often.
@@ -428,21 +536,45 @@ mod tests {
             desired_announcement(
                 state,
                 here,
-                &AddressObservations { held, outside, routed_to, cut_off: false },
+                &AddressObservations {
+                    held,
+                    outside,
+                    routed_to,
+                    cut_off: false,
+                },
             )
         };
-        let before =
-            of(&owned(&spec, 11, &[(far, 9), (far, 2)]), answered(far, 9), answered(far, 2)).unwrap();
-        assert_eq!(Some(before.address), spec.site(&spec.nodes[0].site).unwrap().announced_ip);
-        let there = StoredAnnouncement { address: Some(before.address), token: Some(before.token) };
+        let before = of(
+            &owned(&spec, 11, &[(far, 9), (far, 2)]),
+            answered(far, 9),
+            answered(far, 2),
+        )
+        .unwrap();
+        assert_eq!(
+            Some(before.address),
+            spec.site(&spec.nodes[0].site).unwrap().announced_ip
+        );
+        let there = StoredAnnouncement {
+            address: Some(before.address),
+            token: Some(before.token),
+        };
 
         let moved = owned(&spec, 12, &[(far, 9), (here, 3)]);
         let after = of(&moved, silent(), answered(here, 3)).unwrap();
         assert_eq!(after.address, spec.floating_ips[1].address);
-        assert!(compare(there, &after).unwrap().address, "and the other one's silence does not keep it back");
         assert!(
-            compare(StoredAnnouncement { address: Some(after.address), token: Some(after.token) }, &before)
-                .is_err()
+            compare(there, &after).unwrap().address,
+            "and the other one's silence does not keep it back"
+        );
+        assert!(
+            compare(
+                StoredAnnouncement {
+                    address: Some(after.address),
+                    token: Some(after.token)
+                },
+                &before
+            )
+            .is_err()
         );
     }
 }

@@ -26,11 +26,15 @@ pub struct Arrivals(BTreeMap<FloatingIpName, (Token, Arrival)>);
 impl Arrivals {
     /// Returns the progress of an address. One without an owner is pending.
     pub fn of(&self, ip: &FloatingIpName) -> Arrival {
-        self.0.get(ip).map_or(Arrival::Pending, |(_, arrival)| *arrival)
+        self.0
+            .get(ip)
+            .map_or(Arrival::Pending, |(_, arrival)| *arrival)
     }
 
     pub(crate) fn are_completed(&self) -> bool {
-        self.0.values().all(|(_, arrival)| *arrival == Arrival::Completed)
+        self.0
+            .values()
+            .all(|(_, arrival)| *arrival == Arrival::Completed)
     }
 
     /// Follows the owners, and the known readings of each provider. Returns whether any progress has changed.
@@ -41,9 +45,13 @@ impl Arrivals {
     ) -> bool {
         let before = std::mem::take(&mut self.0);
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
-            let Some(owner) = state.owner(&ip.name) else { continue };
+            let Some(owner) = state.owner(&ip.name) else {
+                continue;
+            };
             let arrival = match before.get(&ip.name) {
-                Some((token, arrival)) if *token == owner.token && *arrival != Arrival::Pending => *arrival,
+                Some((token, arrival)) if *token == owner.token && *arrival != Arrival::Pending => {
+                    *arrival
+                }
                 _ if has_arrived(state, ip, owner, || readings(&ip.name)) => Arrival::Observed,
                 _ => Arrival::Pending,
             };
@@ -63,7 +71,10 @@ impl Arrivals {
 pub(crate) fn assignment<'a>(state: &'a State, ip: &FloatingIpName) -> Option<&'a Operation> {
     let entry = state.floating_ips.get(ip)?;
     let owner = entry.owner.as_ref()?;
-    let running = entry.operation.as_ref().filter(|operation| operation.token == Some(owner.token));
+    let running = entry
+        .operation
+        .as_ref()
+        .filter(|operation| operation.token == Some(owner.token));
     running.or_else(|| state.move_to(ip, owner))
 }
 
@@ -74,8 +85,13 @@ fn has_arrived(
     readings: impl FnOnce() -> Vec<RoutingView>,
 ) -> bool {
     // The history no longer has the move, so it was long ago.
-    let Some(operation) = assignment(state, &ip.name) else { return true };
-    let observed = operation.step(Step::Observe).and_then(|step| step.finished).map(|(_, result)| result);
+    let Some(operation) = assignment(state, &ip.name) else {
+        return true;
+    };
+    let observed = operation
+        .step(Step::Observe)
+        .and_then(|step| step.finished)
+        .map(|(_, result)| result);
     if !ip.provider.needs_calls() {
         return observed.is_some() || operation.ended.is_some();
     }
@@ -83,9 +99,14 @@ fn has_arrived(
         return true;
     }
     // An older reading may show the route of an earlier move to the same node.
-    let last_call = state.floating_ips.get(&ip.name).map(|entry| entry.last_call);
+    let last_call = state
+        .floating_ips
+        .get(&ip.name)
+        .map(|entry| entry.last_call);
     let is_final = |view: &RoutingView| !view.busy && Some(view.after) == last_call;
-    readings().iter().any(|view| is_final(view) && view.to == Some(owner.node))
+    readings()
+        .iter()
+        .any(|view| is_final(view) && view.to == Some(owner.node))
         && !DisabledRules::for_thread().has(DisabledRule::LateRouteIgnored)
 }
 
@@ -98,7 +119,14 @@ mod tests {
 
     fn reading(to: u64, after: u64, busy: bool) -> RoutingView {
         let (to, after, age) = (Some(NodeId(to)), ProviderCallId(after), Duration::ZERO);
-        RoutingView { to, busy, after, by: NodeId(1), age, lifetime: age }
+        RoutingView {
+            to,
+            busy,
+            after,
+            by: NodeId(1),
+            age,
+            lifetime: age,
+        }
     }
 
     #[test]
@@ -108,11 +136,27 @@ mod tests {
             arrivals.update(&state, |_| vec![view.clone()]);
             arrivals.of(&ip())
         };
-        assert_eq!(after(reading(1, 2, false)), Arrival::Pending, "still at the former owner");
-        assert_eq!(after(reading(3, 1, false)), Arrival::Pending, "read before the last call");
-        assert_eq!(after(reading(3, 2, true)), Arrival::Pending, "a task may change the route");
+        assert_eq!(
+            after(reading(1, 2, false)),
+            Arrival::Pending,
+            "still at the former owner"
+        );
+        assert_eq!(
+            after(reading(3, 1, false)),
+            Arrival::Pending,
+            "read before the last call"
+        );
+        assert_eq!(
+            after(reading(3, 2, true)),
+            Arrival::Pending,
+            "a task may change the route"
+        );
         assert_eq!(after(reading(3, 2, false)), Arrival::Observed);
-        assert_eq!(after(reading(1, 2, true)), Arrival::Observed, "an arrival is final");
+        assert_eq!(
+            after(reading(1, 2, true)),
+            Arrival::Observed,
+            "an arrival is final"
+        );
     }
 
     #[test]

@@ -162,9 +162,14 @@ impl Connections {
     pub fn before(&self, ip: &FloatingIpName, token: Token) -> Vec<ConnectionTuple> {
         let known = self.lock();
         let older = (ip.clone(), Token::default())..(ip.clone(), token);
-        let own =
-            known.connection_logs.range(older.clone()).flat_map(|(_, own)| own.connection_log.connections());
-        let theirs = known.copies.range(older).flat_map(|(_, theirs)| theirs.copy.connections());
+        let own = known
+            .connection_logs
+            .range(older.clone())
+            .flat_map(|(_, own)| own.connection_log.connections());
+        let theirs = known
+            .copies
+            .range(older)
+            .flat_map(|(_, theirs)| theirs.copy.connections());
         let mut all: Vec<_> = own.chain(theirs).collect();
         drop(known);
         all.sort_unstable();
@@ -173,14 +178,23 @@ impl Connections {
     }
 
     /// Applies a peer's replication message. Returns the number of the last change in the replica.
-    pub fn receive(&self, from: NodeId, call: SyncMessage, now: BootTime) -> Result<u64, SyncError> {
+    pub fn receive(
+        &self,
+        from: NodeId,
+        call: SyncMessage,
+        now: BootTime,
+    ) -> Result<u64, SyncError> {
         let mut known = self.lock();
         let key = (call.ip, call.token);
         if !known.copies.contains_key(&key) {
             known.make_room(&key)?;
         }
         let copy = ConnectionReplica::default();
-        let theirs = known.copies.entry(key).or_insert(PeerReplica { holder: from, copy, heard_at: now });
+        let theirs = known.copies.entry(key).or_insert(PeerReplica {
+            holder: from,
+            copy,
+            heard_at: now,
+        });
         if theirs.holder != from {
             return Err(SyncError::NotTheHolder);
         }
@@ -191,7 +205,10 @@ impl Connections {
     /// Records changes to local connections.
     fn record(&self, changed: ChangedConnections, now: BootTime) {
         let mut known = self.lock();
-        let own = known.connection_logs.entry((changed.ip, changed.token)).or_default();
+        let own = known
+            .connection_logs
+            .entry((changed.ip, changed.token))
+            .or_default();
         own.served_at = now;
         for (connection, is_open) in changed.connections {
             if !own.connection_log.record(connection, is_open) {
@@ -212,9 +229,17 @@ impl Connections {
     /// Drops logs and replicas that are past their retention time.
     fn expire(&self, now: BootTime) {
         let mut known = self.lock();
-        known.connection_logs.retain(|_, own| now.since(own.served_at) < KEPT);
-        known.copies.retain(|_, theirs| now.since(theirs.heard_at) < KEPT);
-        let own: usize = known.connection_logs.values().map(|own| own.connection_log.len()).sum();
+        known
+            .connection_logs
+            .retain(|_, own| now.since(own.served_at) < KEPT);
+        known
+            .copies
+            .retain(|_, theirs| now.since(theirs.heard_at) < KEPT);
+        let own: usize = known
+            .connection_logs
+            .values()
+            .map(|own| own.connection_log.len())
+            .sum();
         let theirs: usize = known.copies.values().map(|theirs| theirs.copy.len()).sum();
         drop(known);
         metrics::gauge!("twinsite_connections_noted", "of" => "this_node").set(own as f64);
@@ -224,30 +249,62 @@ impl Connections {
     /// Returns the addresses for which this node has logs.
     fn addresses(&self) -> Vec<FloatingIpName> {
         let known = self.lock();
-        let mut all: Vec<_> = known.connection_logs.keys().map(|(ip, _)| ip.clone()).collect();
+        let mut all: Vec<_> = known
+            .connection_logs
+            .keys()
+            .map(|(ip, _)| ip.clone())
+            .collect();
         all.dedup();
         all
     }
 
     /// Returns the next update for a peer, for one of the addresses that it may hold. Picks the log that was
     /// sent longest ago, so that a busy one cannot starve the others.
-    fn next(&self, to: NodeId, of: &BTreeSet<FloatingIpName>, now: BootTime) -> Option<SyncMessage> {
+    fn next(
+        &self,
+        to: NodeId,
+        of: &BTreeSet<FloatingIpName>,
+        now: BootTime,
+    ) -> Option<SyncMessage> {
         let mut known = self.lock();
-        let connection_logs = known.connection_logs.iter_mut().filter(|((ip, _), _)| of.contains(ip));
-        let due = connection_logs.filter_map(|(key, LocalLog { connection_log, listeners, .. })| {
-            let listener = listeners.entry(to).or_default();
-            listener.is_due(connection_log, now).then_some((key, connection_log, listener))
-        });
-        let ((ip, token), connection_log, listener) = due.min_by_key(|(.., listener)| listener.sent_at)?;
+        let connection_logs = known
+            .connection_logs
+            .iter_mut()
+            .filter(|((ip, _), _)| of.contains(ip));
+        let due = connection_logs.filter_map(
+            |(
+                key,
+                LocalLog {
+                    connection_log,
+                    listeners,
+                    ..
+                },
+            )| {
+                let listener = listeners.entry(to).or_default();
+                listener
+                    .is_due(connection_log, now)
+                    .then_some((key, connection_log, listener))
+            },
+        );
+        let ((ip, token), connection_log, listener) =
+            due.min_by_key(|(.., listener)| listener.sent_at)?;
         listener.sent_at = now;
-        Some(SyncMessage { ip: ip.clone(), token: *token, piece: listener.cursor.next(connection_log) })
+        Some(SyncMessage {
+            ip: ip.clone(),
+            token: *token,
+            piece: listener.cursor.next(connection_log),
+        })
     }
 
     /// Records a peer's response; `has` is `None` if there was none.
     fn record_response(&self, by: NodeId, call: &SyncMessage, has: Option<u64>) {
         let mut known = self.lock();
-        let own = known.connection_logs.get_mut(&(call.ip.clone(), call.token));
-        let Some(listener) = own.and_then(|own| own.listeners.get_mut(&by)) else { return };
+        let own = known
+            .connection_logs
+            .get_mut(&(call.ip.clone(), call.token));
+        let Some(listener) = own.and_then(|own| own.listeners.get_mut(&by)) else {
+            return;
+        };
         listener.silent = match has {
             Some(has) => !listener.cursor.record_ack(&call.piece, has),
             None => {
@@ -263,7 +320,9 @@ impl ConnectionTables {
     fn make_room(&mut self, key: &Key) -> Result<(), SyncError> {
         let of_ip = |(ip, _): &&Key| *ip == key.0;
         let tokens: Vec<_> = self.copies.keys().filter(of_ip).cloned().collect();
-        let Some(oldest) = tokens.first().filter(|_| tokens.len() >= TOKENS_MAX) else { return Ok(()) };
+        let Some(oldest) = tokens.first().filter(|_| tokens.len() >= TOKENS_MAX) else {
+            return Ok(());
+        };
         if key < oldest {
             return Err(SyncError::Old);
         }
@@ -316,7 +375,8 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
         for (node, ips) in of {
             let is_idle = busy.lock().insert(node);
             if is_idle {
-                let (connections, way, busy) = (self.connections.clone(), self.way.clone(), Arc::clone(busy));
+                let (connections, way, busy) =
+                    (self.connections.clone(), self.way.clone(), Arc::clone(busy));
                 drop(M::spawn(async move {
                     send_updates::<M, W>(&connections, &way, node, &ips).await;
                     busy.lock().remove(&node);

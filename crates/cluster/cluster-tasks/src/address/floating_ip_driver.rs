@@ -15,9 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use twinsite_controller::LeaseStopReason;
-use twinsite_floating_ip::{AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture};
+use twinsite_floating_ip::{
+    AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture,
+};
 use twinsite_guardian::{GuardianError, HeldAddress};
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, FloatingIpName, InterfaceName, Timing, Token};
+use twinsite_model::{
+    BootTime, DisabledRule, DisabledRules, FloatingIpName, InterfaceName, Timing, Token,
+};
 
 /// Retry delay after an incomplete release.
 const RELEASE_AGAIN: Duration = Duration::from_millis(20);
@@ -29,7 +33,12 @@ const CLOSE_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Client for the guardian, which kills this process if it hangs while holding an address.
 pub trait GuardianApi: Send + Sync {
     /// Registers that an address is held until `until`. An address must not be held without this registration.
-    fn holding(&self, holding: HeldAddress, until: BootTime, slack: Duration) -> Result<(), GuardianError>;
+    fn holding(
+        &self,
+        holding: HeldAddress,
+        until: BootTime,
+        slack: Duration,
+    ) -> Result<(), GuardianError>;
 
     /// Registers that an address was released.
     fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError>;
@@ -125,8 +134,15 @@ struct StopRequest {
 }
 
 enum DriverCommand {
-    Hold { token: Token, until: BootTime, void: u64 },
-    Serve { ports: ServedPorts, void: u64 },
+    Hold {
+        token: Token,
+        until: BootTime,
+        void: u64,
+    },
+    Serve {
+        ports: ServedPorts,
+        void: u64,
+    },
     Stop(StopRequest),
     End,
 }
@@ -152,7 +168,11 @@ impl CommandQueue {
         if why == LeaseStopReason::Involuntary {
             waiting.void += 1;
         }
-        let stop = waiting.stop.get_or_insert_with(|| StopRequest { token, why, done: Vec::new() });
+        let stop = waiting.stop.get_or_insert_with(|| StopRequest {
+            token,
+            why,
+            done: Vec::new(),
+        });
         stop.token = stop.token.max(token);
         if why == LeaseStopReason::Involuntary {
             stop.why = why;
@@ -168,10 +188,17 @@ impl CommandQueue {
             return Some(DriverCommand::Stop(stop));
         }
         if let Some(ports) = waiting.ports.take() {
-            return Some(DriverCommand::Serve { ports, void: waiting.void });
+            return Some(DriverCommand::Serve {
+                ports,
+                void: waiting.void,
+            });
         }
         if let Some((token, until)) = waiting.hold.take() {
-            return Some(DriverCommand::Hold { token, until, void: waiting.void });
+            return Some(DriverCommand::Hold {
+                token,
+                until,
+                void: waiting.void,
+            });
         }
         waiting.over.then_some(DriverCommand::End)
     }
@@ -213,8 +240,17 @@ impl FloatingIpHandle {
             failing_since: None,
             failing,
         };
-        drop(M::spawn_urgent(supervisor.transient(name, worker.run::<M>())));
-        Arc::new(Self { orders, provider, held, drained: Mutex::default(), timing, failed })
+        drop(M::spawn_urgent(
+            supervisor.transient(name, worker.run::<M>()),
+        ));
+        Arc::new(Self {
+            orders,
+            provider,
+            held,
+            drained: Mutex::default(),
+            timing,
+            failed,
+        })
     }
 
     /// Sets the timing, effective from the next grant.
@@ -316,7 +352,8 @@ impl Worker {
                     self.ports = ports;
                     // Repeats the current hold, as a grant does, so that the guardian learns the ports before they open.
                     let held = *self.held.lock();
-                    let held = held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
+                    let held =
+                        held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
                     if let Some((token, until)) = held {
                         let held = self.hold(token, until, void).await;
                         self.handle_hold_result(M::boot_now(), token, held);
@@ -362,8 +399,14 @@ impl Worker {
 
     fn notify_guardian(&self, token: Token, until: BootTime) -> Result<(), GuardianError> {
         let (addresses, interface) = (self.ports.to_be_free.clone(), self.tools.interface.clone());
-        let holding = HeldAddress { ip: self.ip.clone(), addresses, interface, token };
-        let (until, slack) = guardian_deadline(self.tools.provider.fencing(), until, &self.timing.borrow());
+        let holding = HeldAddress {
+            ip: self.ip.clone(),
+            addresses,
+            interface,
+            token,
+        };
+        let (until, slack) =
+            guardian_deadline(self.tools.provider.fencing(), until, &self.timing.borrow());
         self.tools.guard.holding(holding, until, slack)
     }
 
@@ -414,7 +457,10 @@ impl Worker {
         self.tools.provider.close().await;
 
         tracing::debug!(ip = %self.ip, ?why, "closing connections");
-        self.tools.data_plane.close(&self.ip, why, self.grace_period(M::boot_now(), token)).await;
+        self.tools
+            .data_plane
+            .close(&self.ip, why, self.grace_period(M::boot_now(), token))
+            .await;
         tracing::debug!(ip = %self.ip, "connections are closed");
 
         while let Err(error) = self.tools.provider.release().await {
@@ -428,7 +474,9 @@ impl Worker {
     /// Only the fence must meet the lease's deadline, and its time does not depend on the connections.
     /// Returns if there is nothing to fence, or if the fence fails. The guardian's deadline then stands.
     async fn report_progress_after_lease<M: NodeRuntime>(&self) {
-        let Some(token) = *self.held.lock() else { return };
+        let Some(token) = *self.held.lock() else {
+            return;
+        };
         if let Some(lease_end) = self.tools.provider.until(token) {
             M::sleep(lease_end.since(M::boot_now())).await;
         }
@@ -456,7 +504,11 @@ impl Worker {
     /// Returns the grace period for closing connections. It is half of the time left before the guardian
     /// would act, which leaves time to abort the rest and release the address.
     fn grace_period(&self, now: BootTime, token: Token) -> Duration {
-        let rest = self.tools.provider.until(token).map_or(Duration::ZERO, |until| until.since(now));
+        let rest = self
+            .tools
+            .provider
+            .until(token)
+            .map_or(Duration::ZERO, |until| until.since(now));
         rest.saturating_sub(self.timing.borrow().slack) / 2
     }
 }

@@ -31,8 +31,13 @@ pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
 /// serves it all the time.
 fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
     let exclusive = ip.ports.iter().filter(|_| !ip.provider.is_routed());
-    let to_be_free = exclusive.map(|port| SocketAddr::new(ip.address, *port)).collect();
-    ServedPorts { ports: ip.ports.clone(), to_be_free }
+    let to_be_free = exclusive
+        .map(|port| SocketAddr::new(ip.address, *port))
+        .collect();
+    ServedPorts {
+        ports: ip.ports.clone(),
+        to_be_free,
+    }
 }
 
 /// Settings that define where and how an address is held. Changing one of them restarts the driver.
@@ -45,8 +50,17 @@ struct AddressBinding {
 
 impl AddressBinding {
     fn of(ip: &FloatingIpSpec) -> Self {
-        let FloatingIpSpec { provider, address, interface, .. } = ip.clone();
-        Self { provider, address, interface }
+        let FloatingIpSpec {
+            provider,
+            address,
+            interface,
+            ..
+        } = ip.clone();
+        Self {
+            provider,
+            address,
+            interface,
+        }
     }
 }
 
@@ -78,7 +92,13 @@ impl<M: NodeRuntime> Default for FloatingIpSupervisor<M> {
     fn default() -> Self {
         let orphaned = CancellationToken::new();
         let orphans = orphaned.clone().drop_guard();
-        Self { appointed: BTreeMap::new(), owners: None, holding: Vec::new(), orphaned, _orphans: orphans }
+        Self {
+            appointed: BTreeMap::new(),
+            owners: None,
+            holding: Vec::new(),
+            orphaned,
+            _orphans: orphans,
+        }
     }
 }
 
@@ -91,7 +111,10 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         mut tools: impl FnMut(&FloatingIpSpec) -> Option<FloatingIpDeps>,
     ) {
         for ip in &spec.floating_ips {
-            let holds = self.appointed.get(&ip.name).and_then(|agent| agent.holds.as_ref());
+            let holds = self
+                .appointed
+                .get(&ip.name)
+                .and_then(|agent| agent.holds.as_ref());
             if let Some(holds) = holds.filter(|holds| holds.place == AddressBinding::of(ip)) {
                 holds.ip_driver.set_timing(spec.timing());
                 continue;
@@ -115,11 +138,19 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
     ) -> bool {
         let me = node_context.me;
         let may_own = spec.node(me).is_some_and(|node| node.kind.may_own());
-        let stays = |ip: &FloatingIpSpec| spec.is_candidate(ip, me) || may_own && is_leaving(&ip.name);
-        let kept: BTreeSet<_> = spec.floating_ips.iter().filter(|ip| stays(ip)).map(|ip| &ip.name).collect();
+        let stays =
+            |ip: &FloatingIpSpec| spec.is_candidate(ip, me) || may_own && is_leaving(&ip.name);
+        let kept: BTreeSet<_> = spec
+            .floating_ips
+            .iter()
+            .filter(|ip| stays(ip))
+            .map(|ip| &ip.name)
+            .collect();
         let mut has_withdrawn = false;
-        for (ip, task) in
-            self.appointed.iter_mut().filter(|(ip, task)| task.holds.is_some() && !kept.contains(ip))
+        for (ip, task) in self
+            .appointed
+            .iter_mut()
+            .filter(|(ip, task)| task.holds.is_some() && !kept.contains(ip))
         {
             task.withdraw();
             node_context.ip_driver.lock().remove(ip);
@@ -131,9 +162,16 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
     /// Applies port changes from the specification without moving the address. Call this only after the proxy
     /// knows the new ports, so that a TLS port is not mistaken for a plain one.
     /// A `closed` entrance has no ports, so the kernel refuses its clients.
-    pub(crate) fn reconcile_ports(&mut self, spec: &ClusterSpec, closed: &BTreeSet<FloatingIpName>) {
+    pub(crate) fn reconcile_ports(
+        &mut self,
+        spec: &ClusterSpec,
+        closed: &BTreeSet<FloatingIpName>,
+    ) {
         for ip in &spec.floating_ips {
-            let holds = self.appointed.get_mut(&ip.name).and_then(|agent| agent.holds.as_mut());
+            let holds = self
+                .appointed
+                .get_mut(&ip.name)
+                .and_then(|agent| agent.holds.as_mut());
             let mut wanted = served_ports(ip);
             wanted.ports.retain(|_| !closed.contains(&ip.name));
             if let Some(holds) = holds.filter(|holds| holds.ports != wanted) {
@@ -173,16 +211,24 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         let held: AssignedDriver = Some(Arc::clone(&ip_driver) as Arc<dyn FloatingIpDriver>);
         let owners = self.owners.get_or_insert_with(|| {
             let owners = OwnerWatches::default();
-            let run = supervisor.transient("the watch of the owners", owners.clone().run(raft.clone()));
-            drop(M::spawn_urgent(self.orphaned.clone().run_until_cancelled_owned(run)));
+            let run =
+                supervisor.transient("the watch of the owners", owners.clone().run(raft.clone()));
+            drop(M::spawn_urgent(
+                self.orphaned.clone().run_until_cancelled_owned(run),
+            ));
             owners
         });
         let agent = self.appointed.entry(ip.name.clone()).or_insert_with(|| {
             let assigned_driver = watch::Sender::new(held.clone());
             let is_reloading = Arc::clone(&node_context.is_reloading);
-            let identity =
-                LeaseIdentity { ip: ip.name.clone(), node: *me, incarnation: *incarnation, is_reloading };
-            let (raft, controller_task, peers) = (raft.clone(), controller_task.clone(), peers.clone());
+            let identity = LeaseIdentity {
+                ip: ip.name.clone(),
+                node: *me,
+                incarnation: *incarnation,
+                is_reloading,
+            };
+            let (raft, controller_task, peers) =
+                (raft.clone(), controller_task.clone(), peers.clone());
             let agent = LeaseTask::new(
                 identity,
                 raft,
@@ -196,19 +242,28 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             let span = tracing::debug_span!("lease", ip = %ip.name);
             let run = supervisor.transient(
                 format!("the lease of {}", ip.name),
-                agent.run(owners.watch(&ip.name), stop.clone()).instrument(span),
+                agent
+                    .run(owners.watch(&ip.name), stop.clone())
+                    .instrument(span),
             );
             let orphaned = self.orphaned.clone();
             self.holding.push(M::spawn_urgent(async move {
                 let _orphaned = orphaned.run_until_cancelled(run).await;
             }));
-            FloatingIpTask { assigned_driver, holds: None, stop }
+            FloatingIpTask {
+                assigned_driver,
+                holds: None,
+                stop,
+            }
         });
         if agent.holds.is_some() || agent.assigned_driver.borrow().is_none() {
             agent.assigned_driver.send_replace(held);
         }
-        agent.holds =
-            Some(ActiveDriver { place: AddressBinding::of(ip), ports: served_ports(ip), ip_driver });
+        agent.holds = Some(ActiveDriver {
+            place: AddressBinding::of(ip),
+            ports: served_ports(ip),
+            ip_driver,
+        });
     }
 
     /// Releases every floating IP gracefully.
@@ -236,9 +291,14 @@ mod tests {
             assert_ne!(other, ip);
             AddressBinding::of(&other) != AddressBinding::of(&ip)
         };
-        assert!(changed(|ip| ip.interface = Some(InterfaceName::new("eth7").unwrap())));
+        assert!(changed(
+            |ip| ip.interface = Some(InterfaceName::new("eth7").unwrap())
+        ));
         assert!(changed(|ip| ip.address = "203.0.113.11".parse().unwrap()));
-        assert!(!changed(|ip| ip.ports.push(443)), "the address stays while its ports change");
+        assert!(
+            !changed(|ip| ip.ports.push(443)),
+            "the address stays while its ports change"
+        );
         assert!(!changed(|ip| drop(ip.sites.pop())));
     }
 }

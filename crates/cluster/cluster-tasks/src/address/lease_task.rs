@@ -15,8 +15,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::{
-    LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason, Release, ReleaseSource, Renewal,
-    RenewalAnswer, RenewalRefusal,
+    LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason, Release, ReleaseSource,
+    Renewal, RenewalAnswer, RenewalRefusal,
 };
 use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, Incarnation, NodeId, Timing, Token};
 
@@ -101,7 +101,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
     /// Runs until `stop`, then releases the address gracefully.
     pub(crate) async fn run(mut self, mut watch: OwnerWatch, stop: CancellationToken) {
-        let LeaseIdentity { ip, node, incarnation, .. } = self.identity.clone();
+        let LeaseIdentity {
+            ip,
+            node,
+            incarnation,
+            ..
+        } = self.identity.clone();
         let mut holder = LeaseClient::new(ip, node, incarnation, self.timing);
         let (results, mut inputs) = mpsc::channel(INPUTS_MAX);
         self.switch_driver();
@@ -158,13 +163,16 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 () = tick => LeaseClientInput::Tick,
             };
             self.follow_timing(&mut holder);
-            if matches!(input, LeaseClientInput::Stopped { number, .. } if stopping == Some(number)) {
+            if matches!(input, LeaseClientInput::Stopped { number, .. } if stopping == Some(number))
+            {
                 stopping = None;
             }
             stopping = self.step(&mut holder, input, &results).or(stopping);
             if changing || self.ip_driver.is_none() {
                 // Without a usable driver, any token assigned meanwhile must be given up.
-                stopping = self.step(&mut holder, LeaseClientInput::Release, &results).or(stopping);
+                stopping = self
+                    .step(&mut holder, LeaseClientInput::Release, &results)
+                    .or(stopping);
             }
             if changing && stopping.is_none() {
                 self.switch_driver();
@@ -178,7 +186,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     fn switch_driver(&mut self) {
-        self.ip_driver.clone_from(&self.assigned_driver.borrow_and_update());
+        self.ip_driver
+            .clone_from(&self.assigned_driver.borrow_and_update());
         self.failed = self.ip_driver.as_ref().map(|ip_driver| ip_driver.failed());
     }
 
@@ -186,8 +195,10 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     /// It is then neither renewed nor given up.
     fn awaits_driver(&self) -> bool {
         let LeaseIdentity { ip, node, .. } = &self.identity;
-        let may_own =
-            |spec: &ClusterSpec| spec.floating_ip(ip).is_some_and(|ip| spec.is_candidate(ip, *node));
+        let may_own = |spec: &ClusterSpec| {
+            spec.floating_ip(ip)
+                .is_some_and(|ip| spec.is_candidate(ip, *node))
+        };
         self.ip_driver.is_none() && self.raft.state().spec.as_deref().is_some_and(may_own)
     }
 
@@ -198,7 +209,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let owns = state.owner(&self.identity.ip).is_some_and(|owner| {
             owner.node == self.identity.node && owner.incarnation == self.identity.incarnation
         });
-        let is_late = M::boot_now().since(shutdown_at) >= REASSIGNMENT_MAX.min(2 * self.timing.lease);
+        let is_late =
+            M::boot_now().since(shutdown_at) >= REASSIGNMENT_MAX.min(2 * self.timing.lease);
         !owns || is_late || self.is_reload_settled.load(Ordering::Relaxed)
     }
 
@@ -233,13 +245,20 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     stop = Some(number);
                     tracing::info!(ip = %self.identity.ip, %token, ?why, "releasing a floating IP");
                     // Without a driver the address was not held, and earlier drivers have verified their release.
-                    let stopped = self.ip_driver.as_ref().map(|ip_driver| ip_driver.stop(token, why));
+                    let stopped = self
+                        .ip_driver
+                        .as_ref()
+                        .map(|ip_driver| ip_driver.stop(token, why));
                     let results = results.clone();
                     drop(M::spawn(async move {
                         if let Some(stopped) = stopped {
                             stopped.await;
                         }
-                        drop(results.send(LeaseClientInput::Stopped { token, number }).await);
+                        drop(
+                            results
+                                .send(LeaseClientInput::Stopped { token, number })
+                                .await,
+                        );
                     }));
                 }
                 LeaseClientAction::SendReleased(release) => self.release(release, results.clone()),
@@ -275,7 +294,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 },
             };
             let input = match answer {
-                RenewalAnswer::Granted { lease, .. } => LeaseClientInput::Granted { token, seq, lease },
+                RenewalAnswer::Granted { lease, .. } => {
+                    LeaseClientInput::Granted { token, seq, lease }
+                }
                 RenewalAnswer::Refused { why, .. } => {
                     if why != RenewalRefusal::NotLeader {
                         tracing::debug!(%token, %why, "lease renewal rejected");
@@ -291,8 +312,14 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     fn release(&self, mut release: Release, results: mpsc::Sender<LeaseClientInput>) {
         let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
         let (me, leader, timeout) = (self.identity.node, self.leader(), self.timing.lease);
-        let (is_reloading, state) = (self.identity.is_reloading.load(Ordering::Relaxed), self.raft.state());
-        let ip = state.spec.as_ref().and_then(|spec| spec.floating_ip(&release.ip));
+        let (is_reloading, state) = (
+            self.identity.is_reloading.load(Ordering::Relaxed),
+            self.raft.state(),
+        );
+        let ip = state
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.floating_ip(&release.ip));
         let stays_here = is_reloading && ip.is_some_and(|ip| ip.provider.is_routed());
         if stays_here {
             release.by = ReleaseSource::ReloadingHolder;
@@ -310,7 +337,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 None => false,
             };
             if is_reloading && is_known {
-                M::sleep(if stays_here { Duration::ZERO } else { RELOAD_REASSIGNMENT }).await;
+                M::sleep(if stays_here {
+                    Duration::ZERO
+                } else {
+                    RELOAD_REASSIGNMENT
+                })
+                .await;
                 is_settled.store(true, Ordering::Relaxed);
                 drop(results.send(LeaseClientInput::Tick).await);
             }
@@ -324,7 +356,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
 /// Waits for the next granted token that cannot be held.
 async fn cannot_hold(failed: &mut Option<watch::Receiver<Option<Token>>>) -> Token {
-    let Some(failed) = failed else { return std::future::pending().await };
+    let Some(failed) = failed else {
+        return std::future::pending().await;
+    };
     loop {
         if failed.changed().await.is_err() {
             std::future::pending::<()>().await; // The driver task has ended, and the node will stop.

@@ -39,8 +39,14 @@ impl OwnerWatches {
     pub(crate) fn watch(&self, ip: &FloatingIpName) -> OwnerWatch {
         let mut owners = self.owners();
         let current = owners.state.owner(ip).cloned();
-        let sender = owners.senders.entry(ip.clone()).or_insert_with(|| watch::Sender::new(current));
-        OwnerWatch { owner: sender.subscribe(), leader: self.leader.subscribe() }
+        let sender = owners
+            .senders
+            .entry(ip.clone())
+            .or_insert_with(|| watch::Sender::new(current));
+        OwnerWatch {
+            owner: sender.subscribe(),
+            leader: self.leader.subscribe(),
+        }
     }
 
     /// Follows the state and the leader until Raft has shut down.
@@ -48,7 +54,8 @@ impl OwnerWatches {
         let (mut status, (_, mut changes)) = (raft.status(), raft.subscribe());
         loop {
             let leader = status.borrow_and_update().leader;
-            self.leader.send_if_modified(|known| std::mem::replace(known, leader) != leader);
+            self.leader
+                .send_if_modified(|known| std::mem::replace(known, leader) != leader);
             self.publish(raft.state());
             record_success();
             tokio::select! {
@@ -66,9 +73,13 @@ impl OwnerWatches {
     fn publish(&self, state: Arc<State>) {
         let mut owners = self.owners();
         for ip in changed_keys(&owners.state.floating_ips, &state.floating_ips) {
-            let Some(sender) = owners.senders.get(ip) else { continue };
+            let Some(sender) = owners.senders.get(ip) else {
+                continue;
+            };
             let owner = state.owner(ip);
-            sender.send_if_modified(|known| std::mem::replace(known, owner.cloned()).as_ref() != owner);
+            sender.send_if_modified(|known| {
+                std::mem::replace(known, owner.cloned()).as_ref() != owner
+            });
         }
         owners.state = state;
     }

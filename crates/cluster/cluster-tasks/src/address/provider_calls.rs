@@ -26,8 +26,8 @@ use tracing::Instrument;
 use twinsite_consensus::Consensus;
 use twinsite_controller::RoutingView;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, ProviderCall, ProviderCallId,
-    ProviderCallOutcome, State,
+    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, ProviderCall,
+    ProviderCallId, ProviderCallOutcome, State,
 };
 use twinsite_providers::{RoutedApi, RoutedError};
 
@@ -58,7 +58,10 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     /// Polls the provider and makes assigned calls until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
-        let mut schedule = PollSchedule { last_call: (ProviderCallId(0), M::boot_now()), attempt: None };
+        let mut schedule = PollSchedule {
+            last_call: (ProviderCallId(0), M::boot_now()),
+            attempt: None,
+        };
         self.update_status(|_| {}); // only listed addresses adopt the other nodes' views
         loop {
             let state = self.raft.state();
@@ -70,11 +73,17 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 continue;
             }
             let wait = self.poll_if_due(&state, &mut schedule).await;
-            if self.provider_statuses.of::<M>(&self.ip).read_error.is_none() {
+            if self
+                .provider_statuses
+                .of::<M>(&self.ip)
+                .read_error
+                .is_none()
+            {
                 record_success();
             }
             let is_as_before = |now: &State| {
-                now.spec.is_some() == state.spec.is_some() && self.call_state(now) == self.call_state(&state)
+                now.spec.is_some() == state.spec.is_some()
+                    && self.call_state(now) == self.call_state(&state)
             };
             tokio::select! {
                 biased;
@@ -98,24 +107,45 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let is_at_owner =
             |view: &RoutingView| view.after >= last_call && view.to.is_some() && view.to == owner;
         self.update_status(|status| {
-            status.call_error.take_if(|_| status.routing.as_ref().is_some_and(is_at_owner));
+            status
+                .call_error
+                .take_if(|_| status.routing.as_ref().is_some_and(is_at_owner));
         });
         let (status, now) = (self.provider_statuses.of::<M>(&self.ip), M::boot_now());
         if schedule.last_call.0 != last_call {
-            *schedule = PollSchedule { last_call: (last_call, now), attempt: schedule.attempt };
+            *schedule = PollSchedule {
+                last_call: (last_call, now),
+                attempt: schedule.attempt,
+            };
             // The caller reads its result without a back-off.
-            schedule.attempt.take_if(|_| status.call.is_some_and(|(call, _)| call == last_call));
+            schedule
+                .attempt
+                .take_if(|_| status.call.is_some_and(|(call, _)| call == last_call));
         }
         if let (Some((_, failures)), None) = (&mut schedule.attempt, &status.read_error) {
             *failures = 0;
         }
-        let due = schedule.due(status.routing.as_ref(), self.rank(state, &status), intervals, now);
+        let due = schedule.due(
+            status.routing.as_ref(),
+            self.rank(state, &status),
+            intervals,
+            now,
+        );
         if now < due {
             return due.since(now).min(recheck);
         }
-        let has_failed = self.poll_routing(last_call, schedule.is_awaited(status.routing.as_ref())).await;
+        let has_failed = self
+            .poll_routing(last_call, schedule.is_awaited(status.routing.as_ref()))
+            .await;
         let failures = schedule.attempt.map_or(0, |(_, failures)| failures);
-        schedule.attempt = Some((now, if has_failed { failures.saturating_add(1) } else { 0 }));
+        schedule.attempt = Some((
+            now,
+            if has_failed {
+                failures.saturating_add(1)
+            } else {
+                0
+            },
+        ));
         Duration::ZERO
     }
 
@@ -125,7 +155,11 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let shortest = timing.provider_call / LOOK_SOON_SHARE;
         PollIntervals {
             idle: idle.max(timing.provider_call / LOOK_SHARE),
-            awaited: if after_call.is_zero() { shortest } else { after_call },
+            awaited: if after_call.is_zero() {
+                shortest
+            } else {
+                after_call
+            },
             after_call,
             stagger: timing.lease / 2 + idle.min(READ_ALLOWANCE),
         }
@@ -139,14 +173,20 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             Some(_) | None => status.call.is_some_and(|(call, _)| call == last_call),
         };
         let voters_first = [true, false].into_iter().flat_map(|votes| {
-            state.spec.iter().flat_map(|spec| &spec.nodes).filter(move |node| node.kind.votes() == votes)
+            state
+                .spec
+                .iter()
+                .flat_map(|spec| &spec.nodes)
+                .filter(move |node| node.kind.votes() == votes)
         });
         let earlier = voters_first.take_while(|node| node.id != self.me).count();
         let has_reader = status.routing.is_some() || last_call > ProviderCallId(0);
         if is_reader {
             0
         } else {
-            u32::try_from(earlier).unwrap_or(u32::MAX).saturating_add(has_reader.into())
+            u32::try_from(earlier)
+                .unwrap_or(u32::MAX)
+                .saturating_add(has_reader.into())
         }
     }
 
@@ -160,16 +200,31 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     fn assigned_call(&self, state: &State) -> Option<ProviderCall> {
         let call = state.floating_ips.get(&self.ip)?.call.as_ref()?;
         let mine = (call.by, call.incarnation) == (self.me, self.incarnation);
-        let gone = self.provider_statuses.of::<M>(&self.ip).call.is_some_and(|(last, _)| last >= call.id);
+        let gone = self
+            .provider_statuses
+            .of::<M>(&self.ip)
+            .call
+            .is_some_and(|(last, _)| last >= call.id);
         (mine && !gone).then(|| call.clone())
     }
 
     /// Returns the latest call ID, the pending call and the owner of the address.
-    fn call_state(&self, state: &State) -> (ProviderCallId, Option<ProviderCallId>, Option<NodeId>) {
+    fn call_state(
+        &self,
+        state: &State,
+    ) -> (ProviderCallId, Option<ProviderCallId>, Option<NodeId>) {
         let entry = state.floating_ips.get(&self.ip);
-        let pending = entry.and_then(|entry| entry.call.as_ref()).map(|call| call.id);
-        let owner = entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner.node);
-        (entry.map_or(ProviderCallId(0), |entry| entry.last_call), pending, owner)
+        let pending = entry
+            .and_then(|entry| entry.call.as_ref())
+            .map(|call| call.id);
+        let owner = entry
+            .and_then(|entry| entry.owner.as_ref())
+            .map(|owner| owner.node);
+        (
+            entry.map_or(ProviderCallId(0), |entry| entry.last_call),
+            pending,
+            owner,
+        )
     }
 
     /// Reads the routing after the call `after`. Returns whether the provider failed.
@@ -178,10 +233,16 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         // Time for this query, the pause, a call and the next query.
         let lifetime = 3 * timeout + self.intervals().idle;
         let read = async {
-            if is_awaited { self.api.follow_move(after).await } else { self.api.routing().await.map(Some) }
+            if is_awaited {
+                self.api.follow_move(after).await
+            } else {
+                self.api.routing().await.map(Some)
+            }
         };
         let late = || RoutedError::Unanswered(format!("within {} ms", timeout.as_millis()));
-        let read = M::timeout(timeout, read).await.unwrap_or_else(|_| Err(late()));
+        let read = M::timeout(timeout, read)
+            .await
+            .unwrap_or_else(|_| Err(late()));
         self.update_status(|status| match &read {
             Ok(routing) => {
                 // During a move, the address stays at its last known server.
@@ -221,11 +282,15 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             return self.skip(call);
         }
         let late = || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
-        let called = M::timeout(rest, self.api.route(call, until)).await.unwrap_or_else(|_| Err(late()));
+        let called = M::timeout(rest, self.api.route(call, until))
+            .await
+            .unwrap_or_else(|_| Err(late()));
         if let Err(error) = &called {
             tracing::warn!(ip = %self.ip, errand = %call.id, %error, "provider call failed");
         }
-        self.update_status(|status| status.call_error = called.as_ref().err().map(ToString::to_string));
+        self.update_status(|status| {
+            status.call_error = called.as_ref().err().map(ToString::to_string)
+        });
         match called {
             Ok(()) => ProviderCallOutcome::Accepted,
             Err(RoutedError::Refused(_)) => ProviderCallOutcome::Refused,
@@ -246,16 +311,28 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let Some(state) = confirmed_state(&self.raft, &self.peers, self.me, timeout).await else {
             return false;
         };
-        let Some(entry) = state.floating_ips.get(&self.ip) else { return false };
-        let known = entry.call.as_ref().is_some_and(|known| known.id == call.id && !known.recalled);
-        let owned = entry.owner.as_ref().is_some_and(|owner| owner.token == call.token && !owner.revoked);
+        let Some(entry) = state.floating_ips.get(&self.ip) else {
+            return false;
+        };
+        let known = entry
+            .call
+            .as_ref()
+            .is_some_and(|known| known.id == call.id && !known.recalled);
+        let owned = entry
+            .owner
+            .as_ref()
+            .is_some_and(|owner| owner.token == call.token && !owner.revoked);
         known && owned
     }
 }
 
 /// Marks the known routing as still valid after a call without effect. Its age stays.
 fn keep_routing(status: &mut ProviderCallStatus, call: ProviderCallId) {
-    if let Some(view) = status.routing.as_mut().filter(|view| view.after.0 + 1 == call.0) {
+    if let Some(view) = status
+        .routing
+        .as_mut()
+        .filter(|view| view.after.0 + 1 == call.0)
+    {
         view.after = call;
     }
 }

@@ -21,8 +21,9 @@ const AGAIN_MAX: Duration = Duration::from_secs(1);
 /// delay the others.
 pub async fn broadcast_releases<M: NodeRuntime, P: PeerRpc>(peers: P, releases: Vec<Release>) {
     let nodes = peers.all_nodes().into_iter();
-    let mut senders: FuturesUnordered<_> =
-        nodes.map(|node| send_until_superseded::<M, P>(&peers, node, releases.clone())).collect();
+    let mut senders: FuturesUnordered<_> = nodes
+        .map(|node| send_until_superseded::<M, P>(&peers, node, releases.clone()))
+        .collect();
     senders.next().await;
 }
 
@@ -33,8 +34,16 @@ async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(
 ) {
     let mut pause = AGAIN_MIN;
     loop {
-        let mut noted = peers.release_all(node, &releases, TELL_TIMEOUT).await.into_iter().flatten();
-        releases.retain(|release| noted.next().is_none_or(|noted| noted.current <= Some(release.token)));
+        let mut noted = peers
+            .release_all(node, &releases, TELL_TIMEOUT)
+            .await
+            .into_iter()
+            .flatten();
+        releases.retain(|release| {
+            noted
+                .next()
+                .is_none_or(|noted| noted.current <= Some(release.token))
+        });
         if releases.is_empty() {
             return;
         }
@@ -76,7 +85,12 @@ mod tests {
             vec![SILENT, REFUSING, NEXT_LEADER]
         }
 
-        async fn report(&self, _: NodeId, _: NodeReport, _: Duration) -> Result<ReportAck, NoPeersError> {
+        async fn report(
+            &self,
+            _: NodeId,
+            _: NodeReport,
+            _: Duration,
+        ) -> Result<ReportAck, NoPeersError> {
             Err(NoPeersError)
         }
 
@@ -84,7 +98,12 @@ mod tests {
             Err(NoPeersError)
         }
 
-        async fn renew(&self, _: NodeId, _: Renewal, _: Duration) -> Result<RenewalAnswer, NoPeersError> {
+        async fn renew(
+            &self,
+            _: NodeId,
+            _: Renewal,
+            _: Duration,
+        ) -> Result<RenewalAnswer, NoPeersError> {
             Err(NoPeersError)
         }
 
@@ -104,8 +123,15 @@ mod tests {
                 _ => {
                     let attempt = self.next_leader_attempts.fetch_add(1, Ordering::Relaxed);
                     // It is the leader from the third attempt, and has acted on the release by the fifth.
-                    let current = if attempt < 4 { release.token } else { Token::new(1, 2) };
-                    Ok(ReleaseAck { leads: attempt >= 2, current: Some(current) })
+                    let current = if attempt < 4 {
+                        release.token
+                    } else {
+                        Token::new(1, 2)
+                    };
+                    Ok(ReleaseAck {
+                        leads: attempt >= 2,
+                        current: Some(current),
+                    })
                 }
             }
         }
@@ -123,6 +149,10 @@ mod tests {
         };
         let broadcast = broadcast_releases::<TokioRuntime, _>(peers.clone(), vec![release]);
         tokio::time::timeout(TIMEOUT, broadcast).await.unwrap();
-        assert_eq!(peers.next_leader_attempts.load(Ordering::Relaxed), 5, "until it knows a later token");
+        assert_eq!(
+            peers.next_leader_attempts.load(Ordering::Relaxed),
+            5,
+            "until it knows a later token"
+        );
     }
 }

@@ -33,7 +33,11 @@ impl Routes {
     /// Returns the node to which an address is routed, if that information is no older than `ago`.
     pub(crate) fn of<M: NodeRuntime>(&self, ip: &FloatingIpName, ago: Duration) -> Option<NodeId> {
         let snapshot = self.0.borrow();
-        snapshot.to.get(ip).copied().filter(|_| M::boot_now().since(snapshot.at) <= ago)
+        snapshot
+            .to
+            .get(ip)
+            .copied()
+            .filter(|_| M::boot_now().since(snapshot.at) <= ago)
     }
 
     /// Returns the newest reading of the provider that the leader knew, however old it is.
@@ -56,8 +60,10 @@ mod tests {
     fn routes_expire_and_only_changes_notify() {
         let (routes, ip): (_, FloatingIpName) = (Routes::default(), "public".parse().unwrap());
         let known = |ago| routes.of::<TokioRuntime>(&ip, ago);
-        let routed =
-            || ProviderDigest { routes: [(ip.clone(), NodeId(3))].into(), ..ProviderDigest::default() };
+        let routed = || ProviderDigest {
+            routes: [(ip.clone(), NodeId(3))].into(),
+            ..ProviderDigest::default()
+        };
         let long = Duration::from_secs(60);
         assert_eq!(known(long), None);
         let changes = routes.changes();
@@ -65,7 +71,11 @@ mod tests {
         assert!(changes.has_changed().unwrap());
         assert_eq!(known(long), Some(NodeId(3)));
         std::thread::sleep(Duration::from_millis(5));
-        assert_eq!(known(Duration::from_millis(1)), None, "reported too long ago");
+        assert_eq!(
+            known(Duration::from_millis(1)),
+            None,
+            "reported too long ago"
+        );
 
         let changes = routes.changes();
         routes.update(TokioRuntime::boot_now(), routed());

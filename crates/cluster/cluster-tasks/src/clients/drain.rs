@@ -18,7 +18,10 @@ const STALL_TIME: Duration = Duration::from_secs(3);
 
 impl ClientTraffic {
     /// Starts the drain of a planned move.
-    pub(crate) fn drain_for_move<M: NodeRuntime>(&self, ip: &FloatingIpSpec) -> BoxFuture<'static, ()> {
+    pub(crate) fn drain_for_move<M: NodeRuntime>(
+        &self,
+        ip: &FloatingIpSpec,
+    ) -> BoxFuture<'static, ()> {
         // The clients of a routed address would reconnect to this same node until the provider has changed its routes.
         if ip.provider.is_routed() {
             self.handover_is_ready(&ip.name).map(drop).boxed()
@@ -30,7 +33,8 @@ impl ClientTraffic {
     /// Starts a drain. The result completes when the running requests have ended, and their clients have all data. It
     /// does not wait for the connections that a handover keeps.
     pub(super) fn drain<M: NodeRuntime>(&self, ip: &FloatingIpSpec) -> BoxFuture<'static, ()> {
-        let (connections, name, address) = (Arc::clone(&self.connections), ip.name.clone(), ip.address);
+        let (connections, name, address) =
+            (Arc::clone(&self.connections), ip.name.clone(), ip.address);
         tracing::debug!(ip = %name, "draining");
         connections.set_draining(&name, true);
         let is_ready = self.handover_is_ready(&name);
@@ -55,7 +59,10 @@ impl ClientTraffic {
     /// Waits until a handover has bound the sockets of an address. Returns false if it has failed, or there is none.
     fn handover_is_ready(&self, ip: &FloatingIpName) -> BoxFuture<'static, bool> {
         match &self.relay {
-            Ok(relay) => relay.prepared(ip).map(|readiness| readiness == Some(Ok(()))).boxed(),
+            Ok(relay) => relay
+                .prepared(ip)
+                .map(|readiness| readiness == Some(Ok(())))
+                .boxed(),
             Err(_) => std::future::ready(false).boxed(),
         }
     }
@@ -67,14 +74,30 @@ struct Backlog(BTreeMap<(SocketAddr, SocketAddr), u64>);
 
 impl Backlog {
     fn of(connections: &[OpenConnection]) -> Self {
-        let goal = |it: &OpenConnection| ((it.local, it.peer), it.bytes_acked + u64::from(it.bytes_queued));
-        Self(connections.iter().filter(|it| it.last_ack_age < STALL_TIME).map(goal).collect())
+        let goal = |it: &OpenConnection| {
+            (
+                (it.local, it.peer),
+                it.bytes_acked + u64::from(it.bytes_queued),
+            )
+        };
+        Self(
+            connections
+                .iter()
+                .filter(|it| it.last_ack_age < STALL_TIME)
+                .map(goal)
+                .collect(),
+        )
     }
 
     fn update(&mut self, connections: &[OpenConnection]) {
-        let remaining = connections.iter().filter(|it| it.last_ack_age < STALL_TIME).filter_map(|it| {
-            self.0.remove_entry(&(it.local, it.peer)).filter(|(_, goal)| it.bytes_acked < *goal)
-        });
+        let remaining = connections
+            .iter()
+            .filter(|it| it.last_ack_age < STALL_TIME)
+            .filter_map(|it| {
+                self.0
+                    .remove_entry(&(it.local, it.peer))
+                    .filter(|(_, goal)| it.bytes_acked < *goal)
+            });
         self.0 = remaining.collect();
     }
 }
@@ -97,7 +120,9 @@ mod tests {
     #[test]
     fn endless_streams_and_silent_clients_delay_no_drain() {
         let (slow, endless, dying, closed, dead, later) = (1, 2, 3, 4, 5, 6);
-        let mut first = [slow, endless, dying, closed].map(|port| connection(port, 0, 0)).to_vec();
+        let mut first = [slow, endless, dying, closed]
+            .map(|port| connection(port, 0, 0))
+            .to_vec();
         first.push(connection(dead, 0, 3));
         let mut backlog = Backlog::of(&first);
         assert_eq!(backlog.0.len(), 4);
@@ -107,6 +132,13 @@ mod tests {
             connection(dying, 0, 3),
             connection(later, 0, 0),
         ]);
-        assert_eq!(backlog.0.keys().map(|(_, peer)| peer.port()).collect::<Vec<_>>(), [slow]);
+        assert_eq!(
+            backlog
+                .0
+                .keys()
+                .map(|(_, peer)| peer.port())
+                .collect::<Vec<_>>(),
+            [slow]
+        );
     }
 }

@@ -39,22 +39,34 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     let (state, reachable) = (context.raft.state(), context.reachable_nodes());
     let voters: Vec<_> = context.raft.status().borrow().voters().collect();
     if quorum_needs(context.me, &voters, |node| reachable.contains(&node)) {
-        let missing =
-            voters.iter().filter(|node| !reachable.contains(node)).map(|node| state.node_name(*node));
-        return Err(ReloadRefusal::QuorumNeedsNode { missing: missing.collect::<Vec<_>>().join(", ") });
+        let missing = voters
+            .iter()
+            .filter(|node| !reachable.contains(node))
+            .map(|node| state.node_name(*node));
+        return Err(ReloadRefusal::QuorumNeedsNode {
+            missing: missing.collect::<Vec<_>>().join(", "),
+        });
     }
     if let Some(ip) = moving_address(&state) {
         return Err(ReloadRefusal::Moving(ip.clone()));
     }
     if let Some(traffic) = traffic {
-        let others: Vec<_> = reachable.into_iter().filter(|node| *node != context.me).collect();
-        traffic.hand_over_all::<M>(&state, context.me, &others).await?;
+        let others: Vec<_> = reachable
+            .into_iter()
+            .filter(|node| *node != context.me)
+            .collect();
+        traffic
+            .hand_over_all::<M>(&state, context.me, &others)
+            .await?;
     }
     Ok(state)
 }
 
 fn moving_address(state: &State) -> Option<&FloatingIpName> {
-    state.floating_ips.iter().find_map(|(ip, entry)| entry.operation.as_ref().map(|_| ip))
+    state
+        .floating_ips
+        .iter()
+        .find_map(|(ip, entry)| entry.operation.as_ref().map(|_| ip))
 }
 
 impl ClientTraffic {
@@ -65,8 +77,11 @@ impl ClientTraffic {
         me: NodeId,
         others: &[NodeId],
     ) -> Result<(), ReloadRefusal> {
-        let Some(spec) = &state.spec else { return Ok(()) };
-        let is_own = |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|owner| owner.node == me);
+        let Some(spec) = &state.spec else {
+            return Ok(());
+        };
+        let is_own =
+            |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|owner| owner.node == me);
         let owned: Vec<_> = spec.floating_ips.iter().filter(is_own).collect();
         let not_kept = |ip: &FloatingIpSpec, why: &str| ReloadRefusal::NotKept {
             ip: ip.name.clone(),
@@ -75,10 +90,15 @@ impl ClientTraffic {
         if let Some(ip) = owned.iter().find(|ip| !can_keep(ip)) {
             return Err(not_kept(ip, "it is a loopback address"));
         }
-        let Some(first) = owned.first() else { return Ok(()) };
+        let Some(first) = owned.first() else {
+            return Ok(());
+        };
         let relay = self.relay.as_ref().map_err(|why| not_kept(first, why))?;
         for ip in &owned {
-            let targets = spec.candidates(ip).map(|node| node.id).filter(|node| others.contains(node));
+            let targets = spec
+                .candidates(ip)
+                .map(|node| node.id)
+                .filter(|node| others.contains(node));
             relay.begin_handover::<M>(ip, targets.collect());
         }
         for ip in &owned {
@@ -116,12 +136,20 @@ mod tests {
     #[test]
     fn only_an_avoidable_loss_of_the_quorum_blocks_a_reload() {
         let needs = |voters: u64, responding: u64| {
-            quorum_needs(NodeId(1), &(1..=voters).map(NodeId).collect::<Vec<_>>(), |node| {
-                node.0 <= responding
-            })
+            quorum_needs(
+                NodeId(1),
+                &(1..=voters).map(NodeId).collect::<Vec<_>>(),
+                |node| node.0 <= responding,
+            )
         };
-        assert_eq!([needs(3, 3), needs(3, 2), needs(5, 4), needs(5, 3)], [false, true, false, true]);
+        assert_eq!(
+            [needs(3, 3), needs(3, 2), needs(5, 4), needs(5, 3)],
+            [false, true, false, true]
+        );
         assert!(!needs(1, 1), "a single node has no better time");
-        assert!(!quorum_needs(NodeId(9), &[1, 2, 3].map(NodeId), |_| false), "an edge node has no vote");
+        assert!(
+            !quorum_needs(NodeId(9), &[1, 2, 3].map(NodeId), |_| false),
+            "an edge node has no vote"
+        );
     }
 }

@@ -67,8 +67,12 @@ impl ClientTraffic {
     /// Lets the running requests finish under the lease, as a switchover does.
     async fn drain_all<M: NodeRuntime>(&self, spec: &ClusterSpec, keeps: bool) {
         let served = self.connections.served();
-        let drains =
-            join_all(served.iter().filter_map(|ip| spec.floating_ip(ip)).map(|ip| self.drain::<M>(ip)));
+        let drains = join_all(
+            served
+                .iter()
+                .filter_map(|ip| spec.floating_ip(ip))
+                .map(|ip| self.drain::<M>(ip)),
+        );
         let kept_requests = async {
             while !keeps && self.connections.has_kept_requests() {
                 M::sleep(DRAIN_POLL).await;
@@ -88,7 +92,9 @@ impl ClientTraffic {
             if keeps {
                 self.finish_handover::<M>(&ip, GRACE).await;
             }
-            self.connections.close(&ip, LeaseStopReason::Planned, GRACE).await;
+            self.connections
+                .close(&ip, LeaseStopReason::Planned, GRACE)
+                .await;
         }
         if !keeps {
             self.connections.close_kept().await;

@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::{
     CallId, Controller, ControllerEffect, HealthDigest, Input, NodeReport, Notice, OperatorAction,
-    OperatorAnswer, OperatorRefusal, OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release,
-    Renewal, RenewalAnswer, RoundId,
+    OperatorAnswer, OperatorRefusal, OperatorRequest, ProposalFailure, ProposalId,
+    QuorumRoundError, Release, Renewal, RenewalAnswer, RoundId,
 };
 use twinsite_model::{NodeId, Proposal, WallTime};
 
@@ -35,7 +35,10 @@ const APPLY_MAX: Duration = Duration::from_secs(2);
 enum Message {
     Input(Input),
     Renew(Renewal, oneshot::Sender<RenewalAnswer>),
-    Operator(Box<OperatorRequest>, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>),
+    Operator(
+        Box<OperatorRequest>,
+        oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>,
+    ),
     View(Box<dyn FnOnce(&Controller) + Send>),
 }
 
@@ -66,7 +69,10 @@ impl ControllerHandle {
         notices::register_metrics();
         let (urgent, urgent_inbox) = mpsc::channel(INPUTS_MAX);
         let (messages, inbox) = mpsc::channel(INPUTS_MAX);
-        let inboxes = Inboxes { urgent: urgent_inbox, ordinary: inbox };
+        let inboxes = Inboxes {
+            urgent: urgent_inbox,
+            ordinary: inbox,
+        };
         let (notices, _) = broadcast::channel(NOTICES_MAX);
         let health = watch::Sender::default();
         let driver = ControllerTask {
@@ -85,10 +91,16 @@ impl ControllerHandle {
             move_spans: MoveSpans::default(),
         };
         let (results, done) = mpsc::channel(INPUTS_MAX);
-        drop(M::spawn_urgent(
-            supervisor.permanent("the controller", driver.run(inboxes, results, done, stop)),
-        ));
-        Self { urgent, messages, notices, health }
+        drop(M::spawn_urgent(supervisor.permanent(
+            "the controller",
+            driver.run(inboxes, results, done, stop),
+        )));
+        Self {
+            urgent,
+            messages,
+            notices,
+            health,
+        }
     }
 
     /// Returns the leader's findings, as this node last learnt them.
@@ -109,18 +121,25 @@ impl ControllerHandle {
 
     /// Submits a node's report.
     pub fn report(&self, report: NodeReport) -> Result<(), ControllerBusy> {
-        self.messages.try_send(Message::Input(Input::Report(Box::new(report)))).map_err(|_| ControllerBusy)
+        self.messages
+            .try_send(Message::Input(Input::Report(Box::new(report))))
+            .map_err(|_| ControllerBusy)
     }
 
     /// Submits the final release of a token by an owner or its guardian.
     pub async fn released(&self, release: Release) -> Result<(), ControllerBusy> {
-        self.urgent.send(Message::Input(Input::Released(release))).await.map_err(|_| ControllerBusy)
+        self.urgent
+            .send(Message::Input(Input::Released(release)))
+            .await
+            .map_err(|_| ControllerBusy)
     }
 
     /// Submits an owner's lease renewal.
     pub async fn renew(&self, renewal: Renewal) -> Result<RenewalAnswer, ControllerBusy> {
         let (answer, answered) = oneshot::channel();
-        self.urgent.try_send(Message::Renew(renewal, answer)).map_err(|_| ControllerBusy)?;
+        self.urgent
+            .try_send(Message::Renew(renewal, answer))
+            .map_err(|_| ControllerBusy)?;
         answered.await.map_err(|_| ControllerBusy)
     }
 
@@ -130,7 +149,10 @@ impl ControllerHandle {
         request: OperatorRequest,
     ) -> Result<Result<OperatorAnswer, OperatorRefusal>, ControllerBusy> {
         let (answer, answered) = oneshot::channel();
-        self.messages.send(Message::Operator(Box::new(request), answer)).await.map_err(|_| ControllerBusy)?;
+        self.messages
+            .send(Message::Operator(Box::new(request), answer))
+            .await
+            .map_err(|_| ControllerBusy)?;
         answered.await.map_err(|_| ControllerBusy)
     }
 
@@ -167,13 +189,17 @@ impl ControllerHandle {
         if !ips.any(|ip| ip.provider.needs_calls()) {
             return Ok(twinsite_controller::ProviderDigest::default());
         }
-        self.inspect(move |controller| controller.provider_digest(M::boot_now(), M::wall_now(), &state)).await
+        self.inspect(move |controller| {
+            controller.provider_digest(M::boot_now(), M::wall_now(), &state)
+        })
+        .await
     }
 
     /// Returns the time for a proposal that bypasses the controller. The wall clock itself could have stepped,
     /// and would then end pauses early.
     pub async fn proposal_time<M: NodeRuntime>(&self) -> WallTime {
-        let time = self.inspect(|controller| controller.proposal_time(M::boot_now(), M::wall_now()));
+        let time =
+            self.inspect(|controller| controller.proposal_time(M::boot_now(), M::wall_now()));
         // The earliest time leaves the state's time unchanged.
         time.await.unwrap_or_default()
     }
@@ -185,7 +211,10 @@ impl ControllerHandle {
     ) -> Result<T, ControllerBusy> {
         let (answer, answered) = oneshot::channel();
         let view = move |controller: &Controller| drop(answer.send(look(controller)));
-        self.messages.send(Message::View(Box::new(view))).await.map_err(|_| ControllerBusy)?;
+        self.messages
+            .send(Message::View(Box::new(view)))
+            .await
+            .map_err(|_| ControllerBusy)?;
         answered.await.map_err(|_| ControllerBusy)
     }
 }
@@ -278,10 +307,15 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     /// Returns the term in which this node is the leader, if any. After a forced recovery it returns `None`
     /// until the new generation is committed, because earlier decisions would carry old tokens.
     fn leader_term(&self, status: &RaftStatus) -> Option<u64> {
-        (status.is_leader && self.raft.state().generation >= self.raft.generation()).then_some(status.term)
+        (status.is_leader && self.raft.state().generation >= self.raft.generation())
+            .then_some(status.term)
     }
 
-    fn follow_status(&mut self, status: &mut watch::Receiver<RaftStatus>, results: &mpsc::Sender<Input>) {
+    fn follow_status(
+        &mut self,
+        status: &mut watch::Receiver<RaftStatus>,
+        results: &mpsc::Sender<Input>,
+    ) {
         let status = status.borrow_and_update().clone();
         self.controller.set_voters(status.voters().collect());
         self.set_leader_term(self.leader_term(&status), results);
@@ -297,7 +331,8 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         self.term = term;
         if let Some(term) = term {
             tracing::info!(term, "this node became leader");
-            self.controller.inherit_alarms(self.health.borrow().alarms.clone());
+            self.controller
+                .inherit_alarms(self.health.borrow().alarms.clone());
             self.step(Input::BecameLeader { term }, results);
         }
     }
@@ -310,7 +345,9 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         more: usize,
         results: &mpsc::Sender<Input>,
     ) {
-        for message in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()).take(more)) {
+        for message in
+            std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()).take(more))
+        {
             self.receive(message, results);
         }
     }
@@ -352,9 +389,16 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         }
         let (state, inputs) = (self.raft.state(), std::mem::take(&mut self.inputs));
         let mut proposals = Vec::new();
-        for effect in self.controller.step_all(M::boot_now(), M::wall_now(), &state, inputs) {
+        for effect in self
+            .controller
+            .step_all(M::boot_now(), M::wall_now(), &state, inputs)
+        {
             match effect {
-                ControllerEffect::Propose { ticket, term, proposal } => {
+                ControllerEffect::Propose {
+                    ticket,
+                    term,
+                    proposal,
+                } => {
                     proposals.push((ticket, term, *proposal));
                 }
                 other => self.perform(other, results),
@@ -412,13 +456,16 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             let begun = proposals.into_iter().map(|(ticket, term, proposal)| {
                 let (raft, results) = (&raft, &results);
                 async move {
-                    let outcome = raft.propose_in_term(term, &proposal).await.map_err(|error| {
-                        if error.certainly_not_done() {
-                            ProposalFailure::NotDone
-                        } else {
-                            ProposalFailure::Unknown
-                        }
-                    });
+                    let outcome = raft
+                        .propose_in_term(term, &proposal)
+                        .await
+                        .map_err(|error| {
+                            if error.certainly_not_done() {
+                                ProposalFailure::NotDone
+                            } else {
+                                ProposalFailure::Unknown
+                            }
+                        });
                     drop(results.send(Input::ProposalDone { ticket, outcome }).await);
                 }
             });
@@ -429,14 +476,19 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     /// Starts a new quorum round, then waits until the local state has caught up with it.
     fn start_round(&self, round: RoundId, results: mpsc::Sender<Input>) {
         let raft = self.raft.clone();
-        drop(M::spawn(self.supervisor.step("a quorum round", async move {
-            let caught_up = async {
-                let index = raft.read_index().await.map_err(|_| QuorumRoundError)?;
-                raft.wait_applied(index, APPLY_MAX).await.map_err(|_| QuorumRoundError)
-            };
-            let outcome = caught_up.await;
-            drop(results.send(Input::RoundDone { round, outcome }).await);
-        })));
+        drop(M::spawn(self.supervisor.step(
+            "a quorum round",
+            async move {
+                let caught_up = async {
+                    let index = raft.read_index().await.map_err(|_| QuorumRoundError)?;
+                    raft.wait_applied(index, APPLY_MAX)
+                        .await
+                        .map_err(|_| QuorumRoundError)
+                };
+                let outcome = caught_up.await;
+                drop(results.send(Input::RoundDone { round, outcome }).await);
+            },
+        )));
     }
 }
 
@@ -466,7 +518,10 @@ mod tests {
     async fn leads(raft: &Raft) {
         let mut status = raft.status();
         let leading = status.wait_for(|status| status.is_leader);
-        tokio::time::timeout(Duration::from_secs(10), leading).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_secs(10), leading)
+            .await
+            .unwrap()
+            .unwrap();
     }
 
     fn start_controller(raft: &Raft) -> ControllerHandle {
@@ -482,8 +537,16 @@ mod tests {
 
     async fn wait_for_leader_term(controller_task: &ControllerHandle) {
         let deadline = Instant::now() + Duration::from_secs(10);
-        while controller_task.inspect(Controller::term).await.unwrap().is_none() {
-            assert!(Instant::now() < deadline, "the controller never learnt that its node leads");
+        while controller_task
+            .inspect(Controller::term)
+            .await
+            .unwrap()
+            .is_none()
+        {
+            assert!(
+                Instant::now() < deadline,
+                "the controller never learnt that its node leads"
+            );
             sleep(Duration::from_millis(5)).await;
         }
     }
@@ -491,7 +554,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn leadership_gained_before_the_start_is_detected() {
         let raft = start_single_node(&Arc::new(MemoryDisk::new(1))).await;
-        raft.initialize(&[(ME, "127.0.0.1:1".to_owned())].into()).await.unwrap();
+        raft.initialize(&[(ME, "127.0.0.1:1".to_owned())].into())
+            .await
+            .unwrap();
         leads(&raft).await;
         wait_for_leader_term(&start_controller(&raft)).await;
     }
@@ -500,7 +565,9 @@ mod tests {
     async fn controller_waits_for_the_new_generation_after_recovery() {
         let disk = Arc::new(MemoryDisk::new(1));
         let raft = start_single_node(&disk).await;
-        raft.initialize(&[(ME, "127.0.0.1:1".to_owned())].into()).await.unwrap();
+        raft.initialize(&[(ME, "127.0.0.1:1".to_owned())].into())
+            .await
+            .unwrap();
         leads(&raft).await;
         raft.shutdown().await;
         recover_disk(&*disk, ME, Generation(2)).await.unwrap();
@@ -509,14 +576,26 @@ mod tests {
         let controller_task = start_controller(&raft);
         leads(&raft).await;
         assert_eq!(raft.generation(), Generation(2));
-        assert_eq!(controller_task.inspect(Controller::term).await.unwrap(), None);
-        let command = Command::RaiseGeneration { generation: Generation(2), statement: String::new() };
+        assert_eq!(
+            controller_task.inspect(Controller::term).await.unwrap(),
+            None
+        );
+        let command = Command::RaiseGeneration {
+            generation: Generation(2),
+            statement: String::new(),
+        };
         let by = "test".to_owned();
-        let proposal = Proposal { by, ..Proposal::by_controller(WallTime::default(), command) };
+        let proposal = Proposal {
+            by,
+            ..Proposal::by_controller(WallTime::default(), command)
+        };
         let deadline = Instant::now() + Duration::from_secs(10);
         while let Err(error) = raft.propose(&proposal).await {
             assert!(Instant::now() < deadline, "{error}");
-            assert_eq!(controller_task.inspect(Controller::term).await.unwrap(), None);
+            assert_eq!(
+                controller_task.inspect(Controller::term).await.unwrap(),
+                None
+            );
             sleep(Duration::from_millis(5)).await;
         }
         wait_for_leader_term(&controller_task).await;

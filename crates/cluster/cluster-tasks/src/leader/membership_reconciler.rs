@@ -99,7 +99,10 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         self.raft.wait_applied(index, COMPARE_EVERY).await?;
         let state = self.raft.state();
         if state.spec.is_none() {
-            self.propose(Command::ApplySpec { spec: Arc::new(self.bootstrap_input.spec.clone()) }).await?;
+            self.propose(Command::ApplySpec {
+                spec: Arc::new(self.bootstrap_input.spec.clone()),
+            })
+            .await?;
             return Ok(());
         }
         self.finish_recovery().await?;
@@ -113,7 +116,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 
     async fn propose(&self, command: Command) -> Result<(), ReconcileError> {
-        self.propose_as(format!("node {}", self.name), command).await
+        self.propose_as(format!("node {}", self.name), command)
+            .await
     }
 
     async fn propose_as(&self, by: String, command: Command) -> Result<(), ReconcileError> {
@@ -132,11 +136,18 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
 
 /// Whether an event may require a membership change.
 fn affects_membership(event: &Event) -> bool {
-    matches!(event, Event::SpecApplied { .. } | Event::NodePut(_) | Event::NodeRetired(_))
+    matches!(
+        event,
+        Event::SpecApplied { .. } | Event::NodePut(_) | Event::NodeRetired(_)
+    )
 }
 
 async fn leadership_changes(status: &mut watch::Receiver<RaftStatus>, leads: bool) {
-    if status.wait_for(|status| status.is_leader != leads).await.is_err() {
+    if status
+        .wait_for(|status| status.is_leader != leads)
+        .await
+        .is_err()
+    {
         std::future::pending::<()>().await; // Raft has stopped, and this task will be cancelled.
     }
 }

@@ -12,7 +12,11 @@ impl MoveSpans {
     /// Opens the spans of new moves, logs their steps, and closes the spans of ended moves.
     pub(crate) fn follow(&mut self, state: &State) {
         let mut ended = std::mem::take(&mut self.0);
-        for operation in state.floating_ips.values().filter_map(|entry| entry.operation.as_ref()) {
+        for operation in state
+            .floating_ips
+            .values()
+            .filter_map(|entry| entry.operation.as_ref())
+        {
             let (span, logged) = ended.remove(&operation.id).unwrap_or_else(|| {
                 let (kind, target) = (operation.kind.as_str(), operation.target);
                 (tracing::debug_span!("move", ip = %operation.ip, id = %operation.id, kind, %target), None)

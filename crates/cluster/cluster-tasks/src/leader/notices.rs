@@ -24,7 +24,8 @@ pub(crate) fn register_metrics() {
 /// Sets the alarm gauges. Only the leader has alarms.
 pub(crate) fn set_alarms(counts: &BTreeMap<&'static str, u32>) {
     for name in Alarm::NAMES {
-        metrics::gauge!("twinsite_alarm", "alarm" => name).set(counts.get(name).copied().unwrap_or_default());
+        metrics::gauge!("twinsite_alarm", "alarm" => name)
+            .set(counts.get(name).copied().unwrap_or_default());
     }
 }
 
@@ -50,14 +51,25 @@ pub(crate) fn log(notice: &Notice) {
             ip = %decision.ip, kind = decision.kind.as_str(), reason = decision.reason.as_str(),
             target = %decision.target, evidence = %evidence(decision), "would have moved a floating IP (observe-only)"
         ),
-        Notice::Blocked { ip, reason, rules, unfit } => {
+        Notice::Blocked {
+            ip,
+            reason,
+            rules,
+            unfit,
+        } => {
             let rules: Vec<_> = rules.iter().map(|rule| rule.detail.as_str()).collect();
             tracing::error!(
                 %ip, reason = reason.as_str(), rules = %rules.join("; "), unfit = %unfit.join("; "),
                 "a floating IP needs to move, but the move is blocked"
             );
         }
-        Notice::NearlyMoved { ip, owner, token, silent_for, lease } => {
+        Notice::NearlyMoved {
+            ip,
+            owner,
+            token,
+            silent_for,
+            lease,
+        } => {
             near_failovers().increment(1);
             tracing::warn!(
                 %ip, %owner, %token, ?silent_for, ?lease, "the owner of a floating IP was silent but renewed in time"

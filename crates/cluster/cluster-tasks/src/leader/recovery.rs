@@ -41,8 +41,11 @@ impl RecoveryNote {
             return "founded anew, after everything was lost".to_owned();
         }
         let names: Vec<_> = self.lost.iter().map(|node| node.name.as_str()).collect();
-        let attested =
-            if self.attested { "attested to be powered off" } else { "not attested to be powered off" };
+        let attested = if self.attested {
+            "attested to be powered off"
+        } else {
+            "not attested to be powered off"
+        };
         format!("lost: {} ({attested})", names.join(", "))
     }
 
@@ -52,11 +55,16 @@ impl RecoveryNote {
 }
 
 /// Returns the remaining steps of the recovery that started the generation on this node's disk.
-pub fn pending_recovery(note: Option<&RecoveryNote>, disk: Generation, state: &State) -> PendingRecovery {
+pub fn pending_recovery(
+    note: Option<&RecoveryNote>,
+    disk: Generation,
+    state: &State,
+) -> PendingRecovery {
     let note = note.filter(|note| note.generation == disk);
     let mut left = PendingRecovery::default();
     if state.generation < disk {
-        let unknown = || "a forced recovery whose note is gone: what was lost is not known".to_owned();
+        let unknown =
+            || "a forced recovery whose note is gone: what was lost is not known".to_owned();
         left.generation = Some((disk, note.map_or_else(unknown, RecoveryNote::statement)));
     }
     let Some(note) = note else { return left };
@@ -70,7 +78,12 @@ pub fn pending_recovery(note: Option<&RecoveryNote>, disk: Generation, state: &S
         });
         left.moves = waiting.map(|(ip, _)| ip.clone()).collect();
     }
-    left.retire = spec.nodes.iter().map(|node| node.id).filter(|node| note.lost(*node)).collect();
+    left.retire = spec
+        .nodes
+        .iter()
+        .map(|node| node.id)
+        .filter(|node| note.lost(*node))
+        .collect();
     left
 }
 
@@ -81,7 +94,8 @@ mod tests {
     use twinsite_model::ClusterSpec;
 
     fn spec() -> ClusterSpec {
-        twinsite_model::spec::from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap()
+        twinsite_model::spec::from_toml(include_str!("../../../../../deploy/example/cluster.toml"))
+            .unwrap()
     }
 
     #[test]
@@ -92,12 +106,18 @@ mod tests {
         state.spec = Some(Arc::new(whole));
         let note = RecoveryNote {
             generation: Generation(2),
-            lost: vec![LostNode { id: lost, name: "two".to_owned() }],
+            lost: vec![LostNode {
+                id: lost,
+                name: "two".to_owned(),
+            }],
             attested: true,
         };
 
         // The recovery did not take effect, so the note is ignored.
-        assert_eq!(pending_recovery(Some(&note), Generation(1), &state), PendingRecovery::default());
+        assert_eq!(
+            pending_recovery(Some(&note), Generation(1), &state),
+            PendingRecovery::default()
+        );
         let left = pending_recovery(Some(&note), Generation(2), &state);
         assert_eq!(left.generation, Some((Generation(2), note.statement())));
         assert_eq!(left.retire, [lost]);
@@ -108,10 +128,16 @@ mod tests {
         let mut without = spec();
         without.nodes.remove(1);
         state.spec = Some(Arc::new(without));
-        assert_eq!(pending_recovery(Some(&note), Generation(2), &state), PendingRecovery::default());
+        assert_eq!(
+            pending_recovery(Some(&note), Generation(2), &state),
+            PendingRecovery::default()
+        );
         // The generation is announced even without the note.
         let left = pending_recovery(None, Generation(3), &state);
-        assert!(left.generation.is_some_and(|(generation, _)| generation == Generation(3)));
+        assert!(
+            left.generation
+                .is_some_and(|(generation, _)| generation == Generation(3))
+        );
         assert_eq!(left.retire, []);
     }
 }

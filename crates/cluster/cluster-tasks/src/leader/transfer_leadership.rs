@@ -20,7 +20,10 @@ pub async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
     peers: &P,
     to: NodeId,
 ) -> Result<(), TransferError> {
-    peers.ping_large(to, timing(raft).election_max).await.map_err(|_| TransferError::Unreachable(to))?;
+    peers
+        .ping_large(to, timing(raft).election_max)
+        .await
+        .map_err(|_| TransferError::Unreachable(to))?;
     raft.transfer_leadership(to).await
 }
 
@@ -37,15 +40,35 @@ pub async fn transfer_leadership<M: NodeRuntime>(
     }
     let faulty = faulty_nodes(raft, controller).await;
     let state = raft.state();
-    let owner_sites: BTreeSet<_> =
-        state.floating_ips.keys().filter_map(|ip| state.owner_site(ip).cloned()).collect();
-    let site = |node: &NodeId| state.spec.as_ref().and_then(|spec| Some(spec.node(*node)?.site.clone()));
+    let owner_sites: BTreeSet<_> = state
+        .floating_ips
+        .keys()
+        .filter_map(|ip| state.owner_site(ip).cloned())
+        .collect();
+    let site = |node: &NodeId| {
+        state
+            .spec
+            .as_ref()
+            .and_then(|spec| Some(spec.node(*node)?.site.clone()))
+    };
     let is_leaving = |node: &NodeId| state.retired_nodes.contains(node);
-    let mut successors: Vec<_> = status.voters().filter(|node| *node != me && !is_leaving(node)).collect();
+    let mut successors: Vec<_> = status
+        .voters()
+        .filter(|node| *node != me && !is_leaving(node))
+        .collect();
     successors.sort_by_key(|node| {
-        let lag = status.members.get(node).and_then(|member| member.matched).map(|index| index.0);
+        let lag = status
+            .members
+            .get(node)
+            .and_then(|member| member.matched)
+            .map(|index| index.0);
         let is_near_owner = site(node).is_some_and(|site| owner_sites.contains(&site));
-        (faulty.contains(node), std::cmp::Reverse(lag), is_near_owner, *node)
+        (
+            faulty.contains(node),
+            std::cmp::Reverse(lag),
+            is_near_owner,
+            *node,
+        )
     });
     let mut distant = None;
     for successor in successors {
@@ -64,12 +87,21 @@ pub async fn transfer_leadership<M: NodeRuntime>(
 }
 
 /// Returns the nodes that report a fault which hinders a leader.
-async fn faulty_nodes<M: NodeRuntime>(raft: &Consensus<M>, controller: &ControllerHandle) -> Vec<NodeId> {
+async fn faulty_nodes<M: NodeRuntime>(
+    raft: &Consensus<M>,
+    controller: &ControllerHandle,
+) -> Vec<NodeId> {
     let state = raft.state();
-    let reports =
-        controller.inspect(move |controller| controller.reports(M::boot_now(), M::wall_now(), &state));
-    let reports = M::timeout(timing(raft).election_min, reports).await.ok().and_then(Result::ok);
-    let faulty = reports.into_iter().flatten().filter(|report| report.leader_fault().is_some());
+    let reports = controller
+        .inspect(move |controller| controller.reports(M::boot_now(), M::wall_now(), &state));
+    let reports = M::timeout(timing(raft).election_min, reports)
+        .await
+        .ok()
+        .and_then(Result::ok);
+    let faulty = reports
+        .into_iter()
+        .flatten()
+        .filter(|report| report.leader_fault().is_some());
     faulty.map(|report| report.node).collect()
 }
 
@@ -86,7 +118,9 @@ pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensu
     let (timing, (_, mut changes)) = (timing(raft), raft.subscribe());
     let timeout = timing.outlast(timing.permit()) + ROLE_SWAP;
     if is_needed(&raft.state())
-        && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed)).await.is_err()
+        && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed))
+            .await
+            .is_err()
     {
         tracing::warn!("handover of the primary Redis timed out");
     }

@@ -17,7 +17,9 @@ impl Faults {
                 tracing::warn!(kind = kind.as_str(), %why, "fault found");
                 faults.insert(kind, why);
             }
-            None if faults.remove(&kind).is_some() => tracing::info!(kind = kind.as_str(), "fault ended"),
+            None if faults.remove(&kind).is_some() => {
+                tracing::info!(kind = kind.as_str(), "fault ended")
+            }
             Some(_) | None => {}
         }
     }

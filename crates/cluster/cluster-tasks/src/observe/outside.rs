@@ -80,11 +80,25 @@ impl ExternalProber {
             let address = SocketAddr::new(ip.address, ip.probe_port()?);
             // A translating network may not forward the other ports.
             let is_direct = self.sender.resolve(address) == address;
-            let others =
-                ip.ports.iter().copied().filter(|port| is_direct && *port != address.port()).collect();
-            Some((ip.name.clone(), ProbeConfig { address, others, pace }))
+            let others = ip
+                .ports
+                .iter()
+                .copied()
+                .filter(|port| is_direct && *port != address.port())
+                .collect();
+            Some((
+                ip.name.clone(),
+                ProbeConfig {
+                    address,
+                    others,
+                    pace,
+                },
+            ))
         };
-        let remote = spec.floating_ips.iter().filter(|ip| !(ip.provider.is_routed() && is_pointless(ip)));
+        let remote = spec
+            .floating_ips
+            .iter()
+            .filter(|ip| !(ip.provider.is_routed() && is_pointless(ip)));
         let wanted: BTreeMap<_, _> = remote.filter_map(config).collect();
         let mut running = self.running();
         running.retain(|ip, handle| wanted.get(ip) == Some(&handle.probe.config));
@@ -110,10 +124,18 @@ impl ExternalProber {
             });
             probe.history.lock().is_local = self.local.lock().get(&ip) == Some(&true);
             let (stop, work) = (CancellationToken::new(), Arc::clone(&probe));
-            drop(M::spawn(stop.clone().run_until_cancelled_owned(async move {
-                join(work.follow_identity::<M>(), work.follow_other_ports::<M>()).await;
-            })));
-            running.insert(ip, ProbeHandle { probe, _stop: stop.drop_guard() });
+            drop(M::spawn(stop.clone().run_until_cancelled_owned(
+                async move {
+                    join(work.follow_identity::<M>(), work.follow_other_ports::<M>()).await;
+                },
+            )));
+            running.insert(
+                ip,
+                ProbeHandle {
+                    probe,
+                    _stop: stop.drop_guard(),
+                },
+            );
         }
     }
 
@@ -124,7 +146,10 @@ impl ExternalProber {
 
     /// Returns the latest results for the ports of an address.
     pub fn ports(&self, ip: &FloatingIpName) -> PortResults {
-        self.running().get(ip).map(|handle| handle.probe.history.lock().results()).unwrap_or_default()
+        self.running()
+            .get(ip)
+            .map(|handle| handle.probe.history.lock().results())
+            .unwrap_or_default()
     }
 
     /// Probes this address soon, because it has a new owner. `is_local`: that is this node.
@@ -132,7 +157,11 @@ impl ExternalProber {
         self.local.lock().insert(ip.clone(), is_local);
         if let Some(ProbeHandle { probe, .. }) = self.running().get(ip) {
             probe.history.lock().is_local = is_local;
-            let ProbePace { move_delay, interval, .. } = probe.config.pace;
+            let ProbePace {
+                move_delay,
+                interval,
+                ..
+            } = probe.config.pace;
             self.slots.lock().pause(M::boot_now(), move_delay, interval);
             probe.soon.notify_one();
         }
@@ -169,14 +198,25 @@ impl AddressProbe {
         let (pace, mut fast_until) = (self.config.pace, M::boot_now() + FAST_FOR);
         loop {
             let began = M::boot_now();
-            let identity = match self.sender.identify(self.config.address, pace.timeout).await {
+            let identity = match self
+                .sender
+                .identify(self.config.address, pace.timeout)
+                .await
+            {
                 Ok(responder) => ExternalProbeResult::Answered(responder),
-                Err(detail) => ExternalProbeResult::Silent { port: Some(self.config.address.port()), detail },
+                Err(detail) => ExternalProbeResult::Silent {
+                    port: Some(self.config.address.port()),
+                    detail,
+                },
             };
             let silent = matches!(identity, ExternalProbeResult::Silent { .. });
             // The results of another owner must not verify a move.
             let is_new = !silent && self.history.lock().identity().as_ref() != Some(&identity);
-            let others = if is_new { self.probe_other_ports().await } else { Vec::new() };
+            let others = if is_new {
+                self.probe_other_ports().await
+            } else {
+                Vec::new()
+            };
             self.publish::<M>(|history| {
                 history.record(others);
                 history.record_identity(self.config.address.port(), identity);
@@ -184,7 +224,11 @@ impl AddressProbe {
             if !silent {
                 fast_until = began + FAST_FOR;
             }
-            let every = if silent && began < fast_until { pace.silent_interval } else { pace.interval };
+            let every = if silent && began < fast_until {
+                pace.silent_interval
+            } else {
+                pace.interval
+            };
             tokio::select! {
                 biased;
                 () = M::sleep(every.saturating_sub(M::boot_now().since(began)).max(PAUSE_MIN)) => {}
@@ -221,7 +265,10 @@ impl AddressProbe {
         let probe = |port: u16| async move {
             let address = SocketAddr::new(self.config.address.ip(), port);
             let connected = self.sender.connect(address, self.config.pace.timeout).await;
-            (port, connected.err().map(|error| format!("port {port}: {error}")))
+            (
+                port,
+                connected.err().map(|error| format!("port {port}: {error}")),
+            )
         };
         join_all(self.config.others.iter().copied().map(probe)).await
     }
@@ -229,7 +276,9 @@ impl AddressProbe {
     fn publish<M: NodeRuntime>(&self, change: impl FnOnce(&mut PortHistory)) {
         let mut history = self.history.lock();
         change(&mut history);
-        let Some(answer) = history.conclude(M::boot_now()) else { return };
+        let Some(answer) = history.conclude(M::boot_now()) else {
+            return;
+        };
         drop(history);
         self.answers.send_if_modified(|answers| {
             let changed = answers.get(&self.ip) != Some(&answer);

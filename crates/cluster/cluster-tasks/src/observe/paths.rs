@@ -66,7 +66,9 @@ impl PathFindings {
     /// Returns the faults that need no comparison with another candidate.
     pub fn certain_faults(&self) -> impl Iterator<Item = (FloatingIpName, String)> {
         self.own.iter().filter_map(|(ip, path)| match path {
-            PathView::Broken { fault, why } if fault.is_certain() => Some((ip.clone(), why.clone())),
+            PathView::Broken { fault, why } if fault.is_certain() => {
+                Some((ip.clone(), why.clone()))
+            }
             _ => None,
         })
     }
@@ -94,7 +96,16 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
     pub fn new(context: Arc<NodeContext<M, P>>, network: N, sender: Arc<dyn ProbeSender>) -> Self {
         let (found, own, observers) = Default::default();
         let probes = PathProbes::new(sender);
-        Self { context, network, found, probes, is_busy: false, own, observers, surveyed_at: None }
+        Self {
+            context,
+            network,
+            found,
+            probes,
+            is_busy: false,
+            own,
+            observers,
+            surveyed_at: None,
+        }
     }
 
     /// Subscribes to the findings.
@@ -113,7 +124,11 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             let Some(this) = measured.await else { return };
             self = this;
             record_success();
-            let pause = if self.observers.is_empty() { SURVEY_INTERVAL } else { PATH_CHECK_INTERVAL };
+            let pause = if self.observers.is_empty() {
+                SURVEY_INTERVAL
+            } else {
+                PATH_CHECK_INTERVAL
+            };
             stop.run_until_cancelled(M::sleep(pause)).await;
         }
     }
@@ -121,12 +136,18 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
     fn measure(&mut self) {
         let (state, now) = (self.context.raft.state(), M::boot_now());
         let Some(spec) = &state.spec else { return };
-        if self.surveyed_at.is_none_or(|at| now.since(at) >= SURVEY_INTERVAL) {
+        if self
+            .surveyed_at
+            .is_none_or(|at| now.since(at) >= SURVEY_INTERVAL)
+        {
             self.surveyed_at = Some(now);
             self.survey(&state, spec);
         }
-        let found =
-            PathFindings { own: self.own_paths(spec, now), observed: self.observed(), is_busy: self.is_busy };
+        let found = PathFindings {
+            own: self.own_paths(spec, now),
+            observed: self.observed(),
+            is_busy: self.is_busy,
+        };
         self.announce_again(&found);
         self.found.send_if_modified(|known| {
             let changed = **known != found;
@@ -135,25 +156,40 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             }
             changed
         });
-        let is_owned =
-            |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|it| it.node == self.context.me);
-        let owned =
-            spec.floating_ips.iter().filter(is_owned).filter(|ip| self.observers.contains_key(&ip.name));
-        let ports =
-            owned.flat_map(|ip| ip.ports.iter().map(|port| SocketAddr::new(ip.address, *port))).collect();
+        let is_owned = |ip: &&FloatingIpSpec| {
+            state
+                .owner(&ip.name)
+                .is_some_and(|it| it.node == self.context.me)
+        };
+        let owned = spec
+            .floating_ips
+            .iter()
+            .filter(is_owned)
+            .filter(|ip| self.observers.contains_key(&ip.name));
+        let ports = owned
+            .flat_map(|ip| {
+                ip.ports
+                    .iter()
+                    .map(|port| SocketAddr::new(ip.address, *port))
+            })
+            .collect();
         self.network.measure_traffic(&ports);
     }
 
     /// Announces the held addresses whose path has just returned, or whose observers fail.
     fn announce_again(&self, found: &PathFindings) {
-        let (before, unreached) =
-            (Arc::clone(&self.found.borrow()), self.context.controller_task.health_digest().unreached);
+        let (before, unreached) = (
+            Arc::clone(&self.found.borrow()),
+            self.context.controller_task.health_digest().unreached,
+        );
         let returned = found
             .own
             .iter()
             .filter(|(ip, path)| **path == PathView::Good && before.own.get(ip) != Some(path));
-        for held in
-            returned.map(|(ip, _)| ip).chain(&unreached).filter_map(|ip| self.context.ip_driver.of(ip))
+        for held in returned
+            .map(|(ip, _)| ip)
+            .chain(&unreached)
+            .filter_map(|ip| self.context.ip_driver.of(ip))
         {
             held.announce_again();
         }
@@ -161,31 +197,61 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
 
     /// Reads the host's addresses and load, and chooses the targets of the probes.
     fn survey(&mut self, state: &State, spec: &ClusterSpec) {
-        let remote =
-            |ip: &FloatingIpSpec| self.network.remote_address((ip.address, *ip.ports.first()?).into());
-        let measured: Vec<_> = spec.floating_ips.iter().filter_map(|ip| Some((ip, remote(ip)?))).collect();
+        let remote = |ip: &FloatingIpSpec| {
+            self.network
+                .remote_address((ip.address, *ip.ports.first()?).into())
+        };
+        let measured: Vec<_> = spec
+            .floating_ips
+            .iter()
+            .filter_map(|ip| Some((ip, remote(ip)?)))
+            .collect();
         let survey = self.network.survey(spec, !measured.is_empty());
         self.is_busy = survey.is_busy;
         let public_addresses = |node: NodeId| {
             let addresses = self.network.public_addresses(node).into_iter();
-            (node, addresses.filter(|address| !survey.addresses.contains(address)).collect())
+            (
+                node,
+                addresses
+                    .filter(|address| !survey.addresses.contains(address))
+                    .collect(),
+            )
         };
         let running = self.context.peers_heard.lock().clone();
         let hosts = running.into_iter().map(public_addresses).collect();
         let before = std::mem::take(&mut self.observers);
         for (ip, address) in measured {
             // An observer that has lost its route was still beyond the router.
-            let beyond_router =
-                self.network.is_beyond_router(address).or_else(|| before.get(&ip.name)?.beyond_router);
-            let owner = state.owner(&ip.name).filter(|_| state.closure(&ip.name).is_none());
+            let beyond_router = self
+                .network
+                .is_beyond_router(address)
+                .or_else(|| before.get(&ip.name)?.beyond_router);
+            let owner = state
+                .owner(&ip.name)
+                .filter(|_| state.closure(&ip.name).is_none());
             let targets = Targets::choose(spec, ip, owner, self.context.me, &hosts);
-            self.observers.insert(ip.name.clone(), Observer { beyond_router, targets });
+            self.observers.insert(
+                ip.name.clone(),
+                Observer {
+                    beyond_router,
+                    targets,
+                },
+            );
         }
-        self.probes
-            .configure::<M>(&self.observers.values().flat_map(|observer| observer.targets.all()).collect());
+        self.probes.configure::<M>(
+            &self
+                .observers
+                .values()
+                .flat_map(|observer| observer.targets.all())
+                .collect(),
+        );
     }
 
-    fn own_paths(&mut self, spec: &ClusterSpec, now: BootTime) -> BTreeMap<FloatingIpName, PathView> {
+    fn own_paths(
+        &mut self,
+        spec: &ClusterSpec,
+        now: BootTime,
+    ) -> BTreeMap<FloatingIpName, PathView> {
         let is_measured = |ip: &&FloatingIpSpec| {
             self.observers.contains_key(&ip.name) && spec.is_candidate(ip, self.context.me)
         };
@@ -194,29 +260,41 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let (mut views, mut silent_target) = (BTreeMap::new(), None);
         for (ip, local) in ips.iter().zip(self.network.client_paths(&ips)) {
             let probed = self.observers[&ip.name].targets.probe_target;
-            let target = ip.probe_target.zip(probed.map(|target| self.probes.quality(target)));
+            let target = ip
+                .probe_target
+                .zip(probed.map(|target| self.probes.quality(target)));
             let mut path = before.remove(&ip.name).unwrap_or_default();
             let view = match path.judge(local, target, now) {
                 // No standby can make the same probe, so a dead target looks alike. It only raises the alarm.
-                PathView::Broken { fault: PathFault::TargetSilent, .. } if ip.gateway.is_some() => {
-                    PathView::Unknown
-                }
+                PathView::Broken {
+                    fault: PathFault::TargetSilent,
+                    ..
+                } if ip.gateway.is_some() => PathView::Unknown,
                 view => view,
             };
             views.insert(ip.name.clone(), view);
             silent_target = silent_target.or_else(|| path.silent_target(target, now));
             self.own.insert(ip.name.clone(), path);
         }
-        self.context.faults.set(FaultKind::ProbeTarget, silent_target);
+        self.context
+            .faults
+            .set(FaultKind::ProbeTarget, silent_target);
         views
     }
 
     fn observed(&self) -> BTreeMap<FloatingIpName, ObserverView> {
         let quality = |target| self.probes.quality(target);
-        let view = |Observer { beyond_router, targets }: &Observer| ObserverView {
+        let view = |Observer {
+                        beyond_router,
+                        targets,
+                    }: &Observer| ObserverView {
             beyond_router: *beyond_router,
             quality: targets.address.map_or(PathQuality::Unknown, quality),
-            candidates: targets.candidates.iter().map(|(node, target)| (*node, quality(*target))).collect(),
+            candidates: targets
+                .candidates
+                .iter()
+                .map(|(node, target)| (*node, quality(*target)))
+                .collect(),
             candidate_ports: targets
                 .candidate_ports
                 .iter()
@@ -224,6 +302,9 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .collect(),
             ..ObserverView::default()
         };
-        self.observers.iter().map(|(ip, observer)| (ip.clone(), view(observer))).collect()
+        self.observers
+            .iter()
+            .map(|(ip, observer)| (ip.clone(), view(observer)))
+            .collect()
     }
 }

@@ -83,7 +83,11 @@ pub struct ClientActivity {
 pub fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFailures) -> Option<String> {
     let spec = state.spec.as_ref()?;
     let mut first = None;
-    for ip in spec.floating_ips.iter().filter(|ip| spec.is_candidate(ip, me)) {
+    for ip in spec
+        .floating_ips
+        .iter()
+        .filter(|ip| spec.is_candidate(ip, me))
+    {
         let why = obstacles.get(&ip.name)?;
         first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
     }
@@ -111,11 +115,20 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
 
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
         let (context, facts) = (&self.context, self.host.facts(state));
-        let not_ready = facts.proxy.as_ref().and_then(|_| self.not_ready(state, &facts));
+        let not_ready = facts
+            .proxy
+            .as_ref()
+            .and_then(|_| self.not_ready(state, &facts));
         let proxy = facts.proxy.unwrap_or_default();
-        let is_embedded =
-            state.spec.as_ref().is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
-        let rooms_max = if is_embedded && with_rooms { REPORT_ROOMS_MAX } else { 0 };
+        let is_embedded = state
+            .spec
+            .as_ref()
+            .is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
+        let rooms_max = if is_embedded && with_rooms {
+            REPORT_ROOMS_MAX
+        } else {
+            0
+        };
         let peers_heard = context.peers_heard.lock().clone();
         let is_busy = self.paths.borrow().is_busy;
         let mut report = NodeReport {
@@ -152,7 +165,11 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
         let token = *context.announced_token.lock();
         for (upstream, seen) in facts.announced {
             match seen {
-                Ok(address) => report.announced.push(AnnouncedView { upstream, address, token }),
+                Ok(address) => report.announced.push(AnnouncedView {
+                    upstream,
+                    address,
+                    token,
+                }),
                 Err(text) => drop(report.unannounced.insert(upstream, text)),
             }
         }
@@ -178,39 +195,74 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         prober: Arc<ExternalProber>,
         paths: watch::Receiver<Arc<PathFindings>>,
     ) -> Self {
-        Self { context, host, sessions, outside: prober.answers(), prober, paths }
+        Self {
+            context,
+            host,
+            sessions,
+            outside: prober.answers(),
+            prober,
+            paths,
+        }
     }
 
     fn not_ready(&self, state: &State, facts: &HostFacts) -> Option<String> {
-        if !facts.has_votes && state.spec.as_ref().is_none_or(|spec| !spec.upstreams.is_empty()) {
+        if !facts.has_votes
+            && state
+                .spec
+                .as_ref()
+                .is_none_or(|spec| !spec.upstreams.is_empty())
+        {
             return Some("no upstream has been probed yet".to_owned());
         }
         // An older leader has no reasons for single addresses.
-        let for_all = state.spec.as_ref().filter(|_| state.format < Format::AVAILABILITY);
-        let for_all =
-            for_all.and_then(|spec| self.unserved_route(spec).or_else(|| self.missing_certificate(spec)));
+        let for_all = state
+            .spec
+            .as_ref()
+            .filter(|_| state.format < Format::AVAILABILITY);
+        let for_all = for_all.and_then(|spec| {
+            self.unserved_route(spec)
+                .or_else(|| self.missing_certificate(spec))
+        });
         for_all.or_else(|| unable_to_serve(state, self.context.me, &facts.obstacles))
     }
 
     /// Returns why traffic that a provider routes here would be lost.
     fn unserved_route(&self, spec: &ClusterSpec) -> Option<String> {
-        let mut routed = spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
+        let mut routed = spec
+            .floating_ips
+            .iter()
+            .filter(|ip| ip.provider.is_routed());
         routed.find_map(|ip| {
-            Some(format!("{}: {}", ip.name, self.context.ip_driver.of(&ip.name)?.observe().error?))
+            Some(format!(
+                "{}: {}",
+                ip.name,
+                self.context.ip_driver.of(&ip.name)?.observe().error?
+            ))
         })
     }
 
     fn missing_certificate(&self, spec: &ClusterSpec) -> Option<String> {
-        spec.floating_ips.iter().find(|ip| !ip.tls_ports.is_empty())?;
-        Some(format!("it has no certificate: {}", self.host.missing_certificate()?))
+        spec.floating_ips
+            .iter()
+            .find(|ip| !ip.tls_ports.is_empty())?;
+        Some(format!(
+            "it has no certificate: {}",
+            self.host.missing_certificate()?
+        ))
     }
 
     fn store(&self) -> StoreView {
         let status = *self.sessions.store_status().borrow();
         match status {
-            StoreStatus::Up { role: StoreRole::Embedded } => StoreView::Embedded,
-            StoreStatus::Up { role: StoreRole::Primary } => StoreView::Reachable,
-            StoreStatus::Down { why } => StoreView::Unreachable { detail: why.to_string() },
+            StoreStatus::Up {
+                role: StoreRole::Embedded,
+            } => StoreView::Embedded,
+            StoreStatus::Up {
+                role: StoreRole::Primary,
+            } => StoreView::Reachable,
+            StoreStatus::Down { why } => StoreView::Unreachable {
+                detail: why.to_string(),
+            },
         }
     }
 
@@ -220,12 +272,17 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         spec: &ClusterSpec,
         obstacles: &PreflightFailures,
     ) -> BTreeMap<FloatingIpName, FloatingIpView> {
-        let (outside, paths) = (Arc::clone(&self.outside.borrow()), Arc::clone(&self.paths.borrow()));
+        let (outside, paths) = (
+            Arc::clone(&self.outside.borrow()),
+            Arc::clone(&self.paths.borrow()),
+        );
         let mut providers = self.context.provider_statuses.each::<M>();
         let mut views = BTreeMap::new();
         for ip in &spec.floating_ips {
             let mut view = FloatingIpView {
-                outside: outside.get(&ip.name).map(|result| result.view(&spec.cluster)),
+                outside: outside
+                    .get(&ip.name)
+                    .map(|result| result.view(&spec.cluster)),
                 unable: obstacles.get(&ip.name).cloned(),
                 path: paths.own.get(&ip.name).cloned().unwrap_or_default(),
                 observer: paths.observed.get(&ip.name).cloned().unwrap_or_default(),
@@ -236,17 +293,26 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 let (seen, clients) = (driver.observe(), self.host.clients(ip));
                 (view.held, view.foreign_host, view.drained) =
                     (seen.attached, seen.foreign_host, driver.drained());
-                (view.last_clients, view.last_routed_clients) = (clients.connected, clients.connected_routed);
+                (view.last_clients, view.last_routed_clients) =
+                    (clients.connected, clients.connected_routed);
                 view.last_traffic = clients.acknowledged;
             }
-            if let Some(status) = providers.remove(&ip.name).filter(|_| ip.provider.needs_calls()) {
+            if let Some(status) = providers
+                .remove(&ip.name)
+                .filter(|_| ip.provider.needs_calls())
+            {
                 let provider = status.provider();
                 let is_able = u8::from(provider == ProviderView::Able);
-                metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.name.to_string()).set(is_able);
-                (view.routing, view.call, view.provider) = (status.routing, status.call, Some(provider));
+                metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.name.to_string())
+                    .set(is_able);
+                (view.routing, view.call, view.provider) =
+                    (status.routing, status.call, Some(provider));
             }
             let ports = self.prober.ports(&ip.name);
-            view.observer.has_reached = ports.states.values().any(|state| *state != PathQuality::Unreached);
+            view.observer.has_reached = ports
+                .states
+                .values()
+                .any(|state| *state != PathQuality::Unreached);
             view.observer.silent_for = ports.silent_since.map(|since| M::boot_now().since(since));
             view.observer.ports = ports.states;
             // The holder cannot observe traffic from outside.
@@ -271,12 +337,22 @@ mod tests {
         let names = [spec.floating_ips[0].name.clone(), second.name.clone()];
         spec.floating_ips = vec![spec.floating_ips[0].clone(), second];
         let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
-        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let state = State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        };
         let why = "port 80 is taken".to_owned();
         let mut obstacles = PreflightFailures::from([(names[0].clone(), why.clone())]);
         assert_eq!(unable_to_serve(&state, me, &obstacles), None);
         obstacles.insert(names[1].clone(), why);
-        assert!(unable_to_serve(&state, me, &obstacles).is_some_and(|reason| reason.contains("port 80")));
-        assert_eq!(unable_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
+        assert!(
+            unable_to_serve(&state, me, &obstacles)
+                .is_some_and(|reason| reason.contains("port 80"))
+        );
+        assert_eq!(
+            unable_to_serve(&state, NodeId(99), &obstacles),
+            None,
+            "it may own none"
+        );
     }
 }

@@ -36,7 +36,11 @@ pub trait ProbeSender: Send + Sync {
     /// Returns the address that a connection is really made to, which differs in a translating network.
     fn resolve(&self, address: SocketAddr) -> SocketAddr;
     /// Asks which node answers at an address.
-    fn identify(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Responder, String>>;
+    fn identify(
+        &self,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Responder, String>>;
     /// Opens a connection, and closes it.
     fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>>;
     /// Probes a path, for at most [`PATH_PROBE_TIMEOUT`](super::paths::quality::PATH_PROBE_TIMEOUT).

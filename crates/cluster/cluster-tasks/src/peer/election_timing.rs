@@ -15,10 +15,16 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
     let (mut status, mut refused) = (raft.status(), None);
     loop {
         let differs = |_: &_| wanted(&raft).is_some();
-        let Ok(is_leader) = status.wait_for(differs).await.map(|status| status.is_leader) else {
+        let Ok(is_leader) = status
+            .wait_for(differs)
+            .await
+            .map(|status| status.is_leader)
+        else {
             return std::future::pending().await;
         };
-        let Some(timing) = wanted(&raft) else { continue };
+        let Some(timing) = wanted(&raft) else {
+            continue;
+        };
         M::sleep(delay(&raft.timing(), &timing, is_leader)).await;
         if wanted(&raft) != Some(timing) {
             continue;
@@ -51,7 +57,11 @@ fn delay(running: &Timing, wanted: &Timing, is_leader: bool) -> Duration {
 }
 
 /// Changes the timing, unless no node could lead with it. Without a leader, the specification could not be corrected.
-fn adopt<M: NodeRuntime>(raft: &Consensus<M>, margins: &Margins, timing: Timing) -> Result<(), String> {
+fn adopt<M: NodeRuntime>(
+    raft: &Consensus<M>,
+    margins: &Margins,
+    timing: Timing,
+) -> Result<(), String> {
     if let Some((voter, round_trip)) = margins.measured(M::boot_now()).farthest_voter
         && timing.round_trip_max() < raft.timing().round_trip_max()
         && round_trip >= timing.round_trip_max()

@@ -7,8 +7,26 @@ use std::time::Duration;
 use twinsite_model::{BootTime, NodeId};
 
 /// Upper ends of the histogram's buckets, in milliseconds. They include the limits of each profile. The last one is open.
-const BUCKETS_MS: [u32; 18] =
-    [5, 10, 25, 50, 75, 125, 175, 255, 350, 500, 725, 1_000, 1_300, 2_000, 2_700, 5_000, 10_000, u32::MAX];
+const BUCKETS_MS: [u32; 18] = [
+    5,
+    10,
+    25,
+    50,
+    75,
+    125,
+    175,
+    255,
+    350,
+    500,
+    725,
+    1_000,
+    1_300,
+    2_000,
+    2_700,
+    5_000,
+    10_000,
+    u32::MAX,
+];
 const DAY: Duration = Duration::from_hours(24);
 /// Number of whole days that the histogram covers, besides the present one.
 const DAYS: usize = 7;
@@ -52,7 +70,11 @@ impl Margins {
         let mut samples = self.0.lock();
         samples.renewed_at = now;
         samples.forget_old_days(now);
-        if samples.days.back().is_none_or(|(began, _)| now.since(*began) >= DAY) {
+        if samples
+            .days
+            .back()
+            .is_none_or(|(began, _)| now.since(*began) >= DAY)
+        {
             samples.days.push_back((now, [0; BUCKETS_MS.len()]));
         }
         let bucket = BUCKETS_MS.partition_point(|ms| Duration::from_millis((*ms).into()) < delay);
@@ -78,7 +100,10 @@ impl Margins {
         let mut samples = self.0.lock();
         samples.forget_old_days(now);
         let count = |bucket: usize| samples.days.iter().map(|(_, counts)| counts[bucket]).sum();
-        let buckets = BUCKETS_MS.into_iter().enumerate().map(|(bucket, ms)| (ms, count(bucket)));
+        let buckets = BUCKETS_MS
+            .into_iter()
+            .enumerate()
+            .map(|(bucket, ms)| (ms, count(bucket)));
         let medians = samples.round_trips.iter().map(|(voter, last)| {
             let mut sorted = Vec::from(last.clone());
             sorted.sort_unstable();
@@ -98,7 +123,8 @@ impl Margins {
 
 impl Samples {
     fn forget_old_days(&mut self, now: BootTime) {
-        self.days.retain(|(began, _)| now.since(*began) < DAY * (DAYS as u32 + 1));
+        self.days
+            .retain(|(began, _)| now.since(*began) < DAY * (DAYS as u32 + 1));
     }
 }
 
@@ -108,13 +134,18 @@ mod tests {
 
     #[test]
     fn a_late_renewal_counts_for_a_week() {
-        let (margins, ms, day) = (Margins::default(), Duration::from_millis, |day| BootTime(DAY * day));
+        let (margins, ms, day) = (Margins::default(), Duration::from_millis, |day| {
+            BootTime(DAY * day)
+        });
         margins.record_renewal(day(0), ms(351));
         for number in 1..=7 {
             margins.record_renewal(day(number), ms(10));
         }
         let measured = margins.measured(day(7));
-        assert_eq!((measured.period, measured.renewal_delays), (7 * DAY, vec![(10, 7), (500, 1)]));
+        assert_eq!(
+            (measured.period, measured.renewal_delays),
+            (7 * DAY, vec![(10, 7), (500, 1)])
+        );
         assert_eq!(margins.measured(day(8)).renewal_delays, [(10, 7)]);
         assert_eq!(margins.measured(day(20)), MeasuredMargins::default());
     }
@@ -126,8 +157,14 @@ mod tests {
             margins.record_round_trip(NodeId(1), ms(if ping % 3 == 0 { 400 } else { 1 }));
             margins.record_round_trip(NodeId(2), ms(if ping < 90 { 200 } else { 12 }));
         }
-        assert_eq!(margins.measured(BootTime::default()).farthest_voter, Some((NodeId(2), ms(12))));
+        assert_eq!(
+            margins.measured(BootTime::default()).farthest_voter,
+            Some((NodeId(2), ms(12)))
+        );
         margins.retain_voters(|node| node == NodeId(1));
-        assert_eq!(margins.measured(BootTime::default()).farthest_voter, Some((NodeId(1), ms(1))));
+        assert_eq!(
+            margins.measured(BootTime::default()).farthest_voter,
+            Some((NodeId(1), ms(1)))
+        );
     }
 }

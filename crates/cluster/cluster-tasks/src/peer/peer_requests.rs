@@ -43,16 +43,26 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         let fresh = 2 * self.timing().lease;
         let quorum_age = confirmed_ago(&self.raft).filter(|age| leads && *age < fresh);
         let providers = if leads {
-            self.controller_task.provider_digest::<M>(&self.raft).await?
+            self.controller_task
+                .provider_digest::<M>(&self.raft)
+                .await?
         } else {
             ProviderDigest::default()
         };
-        Ok(ReportAck { health: self.controller_task.health_digest(), leads, quorum_age, providers })
+        Ok(ReportAck {
+            health: self.controller_task.health_digest(),
+            leads,
+            quorum_age,
+            providers,
+        })
     }
 
     /// Handles an owner's lease renewal.
     pub async fn renew(&self, renewal: Renewal) -> RenewalAnswer {
-        let busy = RenewalAnswer::Refused { seq: renewal.seq, why: RenewalRefusal::Busy };
+        let busy = RenewalAnswer::Refused {
+            seq: renewal.seq,
+            why: RenewalRefusal::Busy,
+        };
         self.controller_task.renew(renewal).await.unwrap_or(busy)
     }
 
@@ -64,21 +74,35 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
     /// Handles the release of a token.
     pub async fn release(&self, release: Release) -> Result<ReleaseAck, ControllerBusy> {
         self.forward_to_leader(release.clone());
-        let current = self.raft.state().owner(&release.ip).map(|owner| owner.token);
+        let current = self
+            .raft
+            .state()
+            .owner(&release.ip)
+            .map(|owner| owner.token);
         self.controller_task.released(release).await?;
-        Ok(ReleaseAck { leads: self.leads(), current })
+        Ok(ReleaseAck {
+            leads: self.leads(),
+            current,
+        })
     }
 
     /// Forwards a release from this node's guardian to the leader. The guardian knows only the nodes in its
     /// file, but its restarted node knows the leader.
     fn forward_to_leader(&self, release: Release) {
-        let leader = self.raft.status().borrow().leader.filter(|leader| *leader != self.me);
+        let leader = self
+            .raft
+            .status()
+            .borrow()
+            .leader
+            .filter(|leader| *leader != self.me);
         if let Some(leader) = leader
             && release.by == ReleaseSource::Guardian
             && release.node == self.me
         {
             let peers = self.peers.clone();
-            drop(M::spawn(async move { drop(peers.release(leader, &release, PASS_ON_TIMEOUT).await) }));
+            drop(M::spawn(async move {
+                drop(peers.release(leader, &release, PASS_ON_TIMEOUT).await)
+            }));
         }
     }
 
@@ -88,6 +112,9 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
 
     fn timing(&self) -> Timing {
         let state = self.raft.state();
-        state.spec.as_ref().map_or_else(|| Timing::of(Profile::default()), |spec| spec.timing())
+        state
+            .spec
+            .as_ref()
+            .map_or_else(|| Timing::of(Profile::default()), |spec| spec.timing())
     }
 }

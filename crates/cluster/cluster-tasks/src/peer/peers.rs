@@ -4,7 +4,9 @@ use futures_util::future::try_join_all;
 use std::future::Future;
 use std::time::Duration;
 use twinsite_consensus::LogIndex;
-use twinsite_controller::{HealthDigest, NodeReport, ProviderDigest, Release, Renewal, RenewalAnswer};
+use twinsite_controller::{
+    HealthDigest, NodeReport, ProviderDigest, Release, Renewal, RenewalAnswer,
+};
 use twinsite_model::{NodeId, Token};
 
 /// A node's response to a report.
@@ -49,7 +51,11 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<ReportAck, Self::Error>> + Send;
 
     /// Checks whether a node responds.
-    fn ping(&self, to: NodeId, timeout: Duration) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    fn ping(
+        &self,
+        to: NodeId,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Checks whether a message of several packets passes in both directions. The default suits a network without packets.
     fn ping_large(
@@ -91,6 +97,10 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
         releases: &[Release],
         timeout: Duration,
     ) -> impl Future<Output = Result<Vec<ReleaseAck>, Self::Error>> + Send {
-        try_join_all(releases.iter().map(move |release| self.release(to, release, timeout)))
+        try_join_all(
+            releases
+                .iter()
+                .map(move |release| self.release(to, release, timeout)),
+        )
     }
 }

@@ -32,7 +32,10 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     let mut last_edge = NodeId(0);
     loop {
         let every = ping_interval(&timing(&raft));
-        let (others, voters) = (peers.others(), raft.status().borrow().voters().collect::<Vec<_>>());
+        let (others, voters) = (
+            peers.others(),
+            raft.status().borrow().voters().collect::<Vec<_>>(),
+        );
         margins.retain_voters(|node| voters.contains(&node));
         for node in &due(&raft.state(), raft.node(), &others, &mut last_edge) {
             let (peers, heard, node) = (peers.clone(), Arc::clone(&heard), *node);
@@ -64,9 +67,13 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
 /// Returns the nodes to ping in this round. Edge nodes ping each other in turn, after `last_edge`.
 fn due(state: &State, me: NodeId, others: &[NodeId], last_edge: &mut NodeId) -> Vec<NodeId> {
     let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
-    let edges: BTreeSet<_> = nodes.filter(|node| !node.kind.votes()).map(|node| node.id).collect();
-    let (mut in_turn, mut due): (Vec<NodeId>, Vec<NodeId>) =
-        others.iter().partition(|node| edges.contains(&me) && edges.contains(node));
+    let edges: BTreeSet<_> = nodes
+        .filter(|node| !node.kind.votes())
+        .map(|node| node.id)
+        .collect();
+    let (mut in_turn, mut due): (Vec<NodeId>, Vec<NodeId>) = others
+        .iter()
+        .partition(|node| edges.contains(&me) && edges.contains(node));
     in_turn.sort_unstable_by_key(|node| (*node <= *last_edge, *node));
     in_turn.truncate(EDGES_IN_TURN);
     *last_edge = in_turn.last().copied().unwrap_or(*last_edge);
@@ -81,18 +88,41 @@ mod tests {
 
     #[test]
     fn an_edge_node_pings_every_voter_and_the_other_edges_in_turn() {
-        let mut spec = from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
+        let mut spec =
+            from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
         let (voters, template) = (spec.nodes.len(), spec.nodes[0].clone());
         spec.nodes.extend((100..113).map(|id| NodeSpec {
             id: NodeId(id),
             kind: NodeKind::Edge,
             ..template.clone()
         }));
-        let others: Vec<_> = spec.nodes.iter().map(|node| node.id).filter(|id| id.0 != 100).collect();
-        let (state, mut last) = (State { spec: Some(Arc::new(spec)), ..State::default() }, NodeId(0));
+        let others: Vec<_> = spec
+            .nodes
+            .iter()
+            .map(|node| node.id)
+            .filter(|id| id.0 != 100)
+            .collect();
+        let (state, mut last) = (
+            State {
+                spec: Some(Arc::new(spec)),
+                ..State::default()
+            },
+            NodeId(0),
+        );
         let rounds = [(); 3].map(|()| due(&state, NodeId(100), &others, &mut last));
-        assert!(rounds.iter().all(|round| round.len() == voters + EDGES_IN_TURN));
-        assert_eq!(rounds.into_iter().flatten().collect::<BTreeSet<_>>().len(), others.len());
-        assert_eq!(due(&state, template.id, &others, &mut last), others, "a voter pings all");
+        assert!(
+            rounds
+                .iter()
+                .all(|round| round.len() == voters + EDGES_IN_TURN)
+        );
+        assert_eq!(
+            rounds.into_iter().flatten().collect::<BTreeSet<_>>().len(),
+            others.len()
+        );
+        assert_eq!(
+            due(&state, template.id, &others, &mut last),
+            others,
+            "a voter pings all"
+        );
     }
 }

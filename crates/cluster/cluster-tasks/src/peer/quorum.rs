@@ -31,7 +31,8 @@ impl QuorumWatch {
 
     /// Records that a quorum confirmed the leader this long ago.
     pub fn record_quorum<M: NodeRuntime>(&self, age: Duration) {
-        let at = millis(M::boot_now()).saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let at = millis(M::boot_now())
+            .saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         self.heard.fetch_max(at, Ordering::Relaxed);
     }
 
@@ -43,15 +44,23 @@ impl QuorumWatch {
 
     /// Whether a quorum is known to exist now.
     pub fn is_known<M: NodeRuntime>(&self, timing: &Timing) -> bool {
-        self.age::<M>().is_some_and(|age| age < quorum_timeout(timing))
+        self.age::<M>()
+            .is_some_and(|age| age < quorum_timeout(timing))
     }
 
     /// Returns this node's running or recent time without a quorum. Serving an address without one does not count.
-    pub(crate) fn gap<M: NodeRuntime>(&self, timing: &Timing, serves_anyway: bool) -> Option<QuorumGap> {
+    pub(crate) fn gap<M: NodeRuntime>(
+        &self,
+        timing: &Timing,
+        serves_anyway: bool,
+    ) -> Option<QuorumGap> {
         let now = M::boot_now();
         let heard = Some(self.heard.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
-        let active =
-            if serves_anyway { Some(now) } else { heard.map(|heard| BootTime(Duration::from_millis(heard))) };
+        let active = if serves_anyway {
+            Some(now)
+        } else {
+            heard.map(|heard| BootTime(Duration::from_millis(heard)))
+        };
         self.gaps.lock().observe(now, active, timing.lease)
     }
 
@@ -72,7 +81,11 @@ impl QuorumWatch {
         {
             self.record_quorum::<M>(age);
         }
-        let quorum = if self.is_known::<M>(timing) { Quorum::Known } else { Quorum::Unknown };
+        let quorum = if self.is_known::<M>(timing) {
+            Quorum::Known
+        } else {
+            Quorum::Unknown
+        };
         self.view.send_if_modified(|view| {
             let changed = view.quorum != quorum;
             view.quorum = quorum;
@@ -134,7 +147,11 @@ pub(crate) fn confirmed_ago<M: NodeRuntime>(raft: &Consensus<M>) -> Option<Durat
         let status = status.borrow();
         status.voters().eq([status.node])
     };
-    if alone { Some(Duration::ZERO) } else { raft.quorum_ack_age() }
+    if alone {
+        Some(Duration::ZERO)
+    } else {
+        raft.quorum_ack_age()
+    }
 }
 
 /// Time after which the quorum counts as lost. A normal election fits within it.
@@ -155,7 +172,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_sole_voter_has_a_quorum_while_it_leads() {
-        let (lead, timing) = (SingleNode::start(Incarnation(1), |_| {}).await, Timing::of(Profile::Lan));
+        let (lead, timing) = (
+            SingleNode::start(Incarnation(1), |_| {}).await,
+            Timing::of(Profile::Lan),
+        );
         // No proposal is made meanwhile, so no acknowledgement refreshes the quorum.
         tokio::time::sleep(quorum_timeout(&timing) + Duration::from_millis(100)).await;
         let quorum = QuorumWatch::default();

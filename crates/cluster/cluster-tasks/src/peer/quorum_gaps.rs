@@ -35,17 +35,28 @@ impl QuorumGaps {
             self.before_start.get_or_insert_default();
         }
         let known = *self.active_at.get_or_insert(now);
-        let (earlier, is_starting) = (self.before_start.unwrap_or_default(), self.before_start.is_some());
+        let (earlier, is_starting) = (
+            self.before_start.unwrap_or_default(),
+            self.before_start.is_some(),
+        );
         if let Some(active) = active.filter(|active| is_starting || *active > known) {
             if is_starting || active.since(known) > length_min {
                 self.last = Some((active, active.since(known) + earlier));
             }
             (self.active_at, self.before_start) = (Some(active), None);
         } else if is_starting || now.since(known) > length_min {
-            return Some(QuorumGap { began: now.since(known) + earlier, ended: Duration::ZERO });
+            return Some(QuorumGap {
+                began: now.since(known) + earlier,
+                ended: Duration::ZERO,
+            });
         }
-        let (until, length) = self.last.filter(|(until, _)| now.since(*until) < REPORTED_FOR)?;
-        Some(QuorumGap { began: now.since(until) + length, ended: now.since(until) })
+        let (until, length) = self
+            .last
+            .filter(|(until, _)| now.since(*until) < REPORTED_FOR)?;
+        Some(QuorumGap {
+            began: now.since(until) + length,
+            ended: now.since(until),
+        })
     }
 
     /// Returns the last time at which this process was active.
@@ -71,8 +82,17 @@ mod tests {
             [at(10, None), at(12, None), at(15, Some(14))],
             [Some((500, 0)), Some((502, 0)), Some((505, 1))]
         );
-        assert!((16..90).map(|now| at(now, Some(now))).last().unwrap().is_none());
+        assert!(
+            (16..90)
+                .map(|now| at(now, Some(now)))
+                .last()
+                .unwrap()
+                .is_none()
+        );
         assert_eq!([at(91, Some(89)), at(92, Some(92))], [None, None]);
-        assert_eq!([at(100, Some(92)), at(121, Some(120))], [Some((8, 0)), Some((29, 1))]);
+        assert_eq!(
+            [at(100, Some(92)), at(121, Some(120))],
+            [Some((8, 0)), Some((29, 1))]
+        );
     }
 }

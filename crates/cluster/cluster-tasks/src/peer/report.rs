@@ -19,7 +19,9 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{NodeReport, ProviderDigest, UpstreamView};
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, Format, NodeId, State, Timing, UpstreamName};
+use twinsite_model::{
+    BootTime, DisabledRule, DisabledRules, Format, NodeId, State, Timing, UpstreamName,
+};
 use votes::{Recipient, VoteTracker};
 
 /// Every n-th report repeats unchanged votes, and lists the rooms in use.
@@ -108,33 +110,52 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             }
             tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
             if let Some(leader) = leader.filter(|_| resends) {
-                tracker.set_recipient(Recipient { leader, term, generation: state.generation });
+                tracker.set_recipient(Recipient {
+                    leader,
+                    term,
+                    generation: state.generation,
+                });
             }
             let repeats = seq % REPEAT_EVERY == 0;
             let mut report = self.observations.report(&state, seq, repeats);
             *report.provider_requests = self.provider_statuses.requests::<M>();
-            report.quorum_gap = self.quorum.gap::<M>(&timing, serves_without_quorum(&state, &report));
+            report.quorum_gap = self
+                .quorum
+                .gap::<M>(&timing, serves_without_quorum(&state, &report));
             let (now, interval) = (M::boot_now(), report_interval(&timing));
             let mut next = now + interval;
             let mut through = 0;
             if now < next_votes && tracker.has_pending() {
                 next = next.min(next_votes);
-            } else if now >= next_votes && leader.is_some() && (tracker.has_pending() || (repeats && resends))
+            } else if now >= next_votes
+                && leader.is_some()
+                && (tracker.has_pending() || (repeats && resends))
             {
-                through = self.add_votes(&mut report, &mut tracker, state.format, repeats && resends);
-                let pause = PAUSE_PER_VOTE.saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
-                next_votes = now + if report.upstreams.is_some() { pause } else { pause.min(interval / 4) };
+                through =
+                    self.add_votes(&mut report, &mut tracker, state.format, repeats && resends);
+                let pause = PAUSE_PER_VOTE
+                    .saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
+                next_votes = now
+                    + if report.upstreams.is_some() {
+                        pause
+                    } else {
+                        pause.min(interval / 4)
+                    };
             }
             if !resends {
                 tracker.acknowledged(through);
             }
-            let addresses = u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
+            let addresses =
+                u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
             let earliest = now + PAUSE_PER_ADDRESS.saturating_mul(addresses).min(interval);
             self.spread_fault(leader, &state, &report, &timing);
             self.send(
                 leader,
                 report,
-                PendingVotes { acknowledged: Arc::clone(&acknowledged), through },
+                PendingVotes {
+                    acknowledged: Arc::clone(&acknowledged),
+                    through,
+                },
                 &timing,
             );
             self.quorum.refresh(&self.raft, &timing);
@@ -169,8 +190,12 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         if format < Format::SCALE {
             // The leader may be an older version, which ignores changes.
             let all = tracker.select_all();
-            report.upstreams =
-                Some(all.upstreams.iter().filter_map(|name| self.observations.vote(name)).collect());
+            report.upstreams = Some(
+                all.upstreams
+                    .iter()
+                    .filter_map(|name| self.observations.vote(name))
+                    .collect(),
+            );
             return all.through;
         }
         let selection = tracker.select_changes(repeats);
@@ -185,24 +210,56 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
 
     /// Sends a faulty node's report to the other voters while no leader confirms a quorum. With a blocked disk or without
     /// descriptors, a node does not learn of a new leader, which must name that fault.
-    fn spread_fault(&self, leader: Option<NodeId>, state: &State, report: &NodeReport, timing: &Timing) {
-        if !report.may_miss_elections() || self.quorum.age::<M>().is_some_and(|age| age < timing.lease / 2) {
+    fn spread_fault(
+        &self,
+        leader: Option<NodeId>,
+        state: &State,
+        report: &NodeReport,
+        timing: &Timing,
+    ) {
+        if !report.may_miss_elections()
+            || self
+                .quorum
+                .age::<M>()
+                .is_some_and(|age| age < timing.lease / 2)
+        {
             return;
         }
         let not_ready = Some("it does not follow the leader".to_owned());
-        let report = NodeReport { not_ready, ..report.clone() };
-        let voters = state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
-        for voter in voters.map(|node| node.id).filter(|node| *node != self.me && Some(*node) != leader) {
+        let report = NodeReport {
+            not_ready,
+            ..report.clone()
+        };
+        let voters = state
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.nodes)
+            .filter(|node| node.kind.votes());
+        for voter in voters
+            .map(|node| node.id)
+            .filter(|node| *node != self.me && Some(*node) != leader)
+        {
             let (peers, report, timeout) = (self.peers.clone(), report.clone(), timing.lease);
-            drop(M::spawn(async move { drop(peers.report(voter, report, timeout).await) }));
+            drop(M::spawn(async move {
+                drop(peers.report(voter, report, timeout).await)
+            }));
         }
     }
 
     /// Sends a report to the leader.
-    fn send(&self, leader: Option<NodeId>, report: NodeReport, votes: PendingVotes, timing: &Timing) {
+    fn send(
+        &self,
+        leader: Option<NodeId>,
+        report: NodeReport,
+        votes: PendingVotes,
+        timing: &Timing,
+    ) {
         let Some(leader) = leader else { return };
-        let (routes, statuses, requested) =
-            (self.routes.clone(), self.provider_statuses.clone(), M::boot_now());
+        let (routes, statuses, requested) = (
+            self.routes.clone(),
+            self.provider_statuses.clone(),
+            M::boot_now(),
+        );
         let adopt = move |digest: ProviderDigest| {
             statuses.adopt(requested, &digest);
             routes.update(requested, digest);
@@ -222,7 +279,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let (peers, quorum, timeout) = (self.peers.clone(), self.quorum.clone(), timing.lease);
         let controller_task = self.controller_task.clone();
         drop(M::spawn(async move {
-            let Ok(heard) = peers.report(leader, report, timeout).await else { return };
+            let Ok(heard) = peers.report(leader, report, timeout).await else {
+                return;
+            };
             if let Some(age) = heard.quorum_age {
                 quorum.record_quorum::<M>(age);
             }
@@ -236,15 +295,24 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
 }
 
 fn serves_without_quorum(state: &State, report: &NodeReport) -> bool {
-    let mut ips =
-        state.spec.iter().flat_map(|spec| &spec.floating_ips).filter(|ip| ip.serves_without_quorum());
+    let mut ips = state
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.floating_ips)
+        .filter(|ip| ip.serves_without_quorum());
     ips.any(|ip| {
-        state.owner(&ip.name).is_some_and(|it| (it.node, it.incarnation) == (report.node, report.incarnation))
+        state
+            .owner(&ip.name)
+            .is_some_and(|it| (it.node, it.incarnation) == (report.node, report.incarnation))
     })
 }
 
 async fn leader_changes(status: &mut watch::Receiver<RaftStatus>, from: Option<NodeId>) {
-    if status.wait_for(|status| status.leader != from).await.is_err() {
+    if status
+        .wait_for(|status| status.leader != from)
+        .await
+        .is_err()
+    {
         std::future::pending::<()>().await;
     }
 }

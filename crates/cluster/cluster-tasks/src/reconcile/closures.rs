@@ -9,11 +9,20 @@ const CLOSED_WITHOUT_QUORUM: Duration = Duration::from_mins(1);
 
 /// Whether the state has a running closure.
 pub(super) fn has_closure(state: &State) -> bool {
-    state.floating_ips.keys().any(|ip| state.closure(ip).is_some())
+    state
+        .floating_ips
+        .keys()
+        .any(|ip| state.closure(ip).is_some())
 }
 
 /// Returns the entrances that refuse clients. `quorum_age` is the time since this node last knew of a quorum.
 pub(super) fn closed_entrances(state: &State, quorum_age: Duration) -> BTreeSet<FloatingIpName> {
-    let ordered = state.floating_ips.keys().filter(|ip| state.closure(ip).is_some());
-    ordered.filter(|_| quorum_age < CLOSED_WITHOUT_QUORUM).cloned().collect()
+    let ordered = state
+        .floating_ips
+        .keys()
+        .filter(|ip| state.closure(ip).is_some());
+    ordered
+        .filter(|_| quorum_age < CLOSED_WITHOUT_QUORUM)
+        .cloned()
+        .collect()
 }

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_model::{
-    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId, State, Step,
-    Token,
+    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId,
+    State, Step, Token,
 };
 
 /// The running drains.
@@ -41,29 +41,48 @@ impl Drains {
         });
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
             let due = due_drain(state, &ip.name, me).filter(|_| !self.0.contains_key(&ip.name));
-            let (Some((operation, token)), Some(ip_driver)) = (due, context.ip_driver.of(&ip.name)) else {
+            let (Some((operation, token)), Some(ip_driver)) = (due, context.ip_driver.of(&ip.name))
+            else {
                 continue;
             };
             let stop = CancellationToken::new();
-            self.0.insert(ip.name.clone(), ((operation, token), stop.clone()));
-            let (empty, report_soon) = (traffic.drain_for_move::<M>(ip), Arc::clone(&context.report_soon));
+            self.0
+                .insert(ip.name.clone(), ((operation, token), stop.clone()));
+            let (empty, report_soon) = (
+                traffic.drain_for_move::<M>(ip),
+                Arc::clone(&context.report_soon),
+            );
             let drain = drain(ip.name.clone(), token, ip_driver, empty, report_soon, stop);
-            drop(M::spawn(context.supervisor.transient(format!("the drain of {}", ip.name), drain)));
+            drop(M::spawn(
+                context
+                    .supervisor
+                    .transient(format!("the drain of {}", ip.name), drain),
+            ));
         }
     }
 }
 
 /// Returns the move and the token for which this incarnation must drain an address. Draining lasts from the drain
 /// step until the owner changes or the move is aborted.
-fn due_drain(state: &State, ip: &FloatingIpName, me: (NodeId, Incarnation)) -> Option<(OperationId, Token)> {
+fn due_drain(
+    state: &State,
+    ip: &FloatingIpName,
+    me: (NodeId, Incarnation),
+) -> Option<(OperationId, Token)> {
     let entry = state.floating_ips.get(ip)?;
-    let owner = entry.owner.as_ref().filter(|owner| (owner.node, owner.incarnation) == me)?;
+    let owner = entry
+        .owner
+        .as_ref()
+        .filter(|owner| (owner.node, owner.incarnation) == me)?;
     // The new owner must not report a drain. The next move would take that report for its own.
     let is_former = |operation: &&Operation| {
         operation.token.is_none() || DisabledRules::for_thread().has(DisabledRule::NewOwnerDrains)
     };
     let operation = entry.operation.as_ref().filter(is_former)?;
-    let began = operation.steps.iter().any(|record| record.step == Step::Drain);
+    let began = operation
+        .steps
+        .iter()
+        .any(|record| record.step == Step::Drain);
     (operation.kind.drains() && began).then_some((operation.id, owner.token))
 }
 
@@ -96,31 +115,66 @@ mod tests {
 
     #[test]
     fn draining_lasts_until_the_owner_changes_or_the_move_ends() {
-        let (ip, me, token) =
-            (FloatingIpName::new("public").unwrap(), (NodeId(1), Incarnation(7)), Token::new(1, 4));
+        let (ip, me, token) = (
+            FloatingIpName::new("public").unwrap(),
+            (NodeId(1), Incarnation(7)),
+            Token::new(1, 4),
+        );
         let of = |owner: (NodeId, Incarnation), operation: Option<Operation>| {
             let (node, incarnation) = owner;
-            let owner = Owner { node, incarnation, token, since: WallTime::default(), revoked: false };
+            let owner = Owner {
+                node,
+                incarnation,
+                token,
+                since: WallTime::default(),
+                revoked: false,
+            };
             let entry = FloatingIpState {
                 epoch: Epoch(4),
                 owner: Some(owner),
                 operation,
                 ..FloatingIpState::default()
             };
-            let state =
-                State { floating_ips: [(ip.clone(), entry)].into_iter().collect(), ..State::default() };
+            let state = State {
+                floating_ips: [(ip.clone(), entry)].into_iter().collect(),
+                ..State::default()
+            };
             due_drain(&state, &ip, me).map(|(_, token)| token)
         };
         let planned = |steps: &[Step]| Some(moving(OperationKind::Switchover, steps));
         assert_eq!(of(me, planned(&[Step::Decide])), None, "not yet");
         assert_eq!(of(me, planned(&[Step::Decide, Step::Drain])), Some(token));
-        assert_eq!(of(me, planned(&[Step::Decide, Step::Drain, Step::Fence])), Some(token), "goes on");
+        assert_eq!(
+            of(me, planned(&[Step::Decide, Step::Drain, Step::Fence])),
+            Some(token),
+            "goes on"
+        );
         assert_eq!(of(me, None), None, "called off, or over");
-        assert_eq!(of(me, Some(moving(OperationKind::Failover, &[Step::Decide, Step::Drain]))), None);
+        assert_eq!(
+            of(
+                me,
+                Some(moving(
+                    OperationKind::Failover,
+                    &[Step::Decide, Step::Drain]
+                ))
+            ),
+            None
+        );
         let drains = || planned(&[Step::Decide, Step::Drain]);
-        assert_eq!(of((NodeId(2), Incarnation(7)), drains()), None, "somebody else's");
-        assert_eq!(of((NodeId(1), Incarnation(6)), drains()), None, "an earlier incarnation's");
-        let assigned = drains().map(|operation| Operation { token: Some(token), ..operation });
+        assert_eq!(
+            of((NodeId(2), Incarnation(7)), drains()),
+            None,
+            "somebody else's"
+        );
+        assert_eq!(
+            of((NodeId(1), Incarnation(6)), drains()),
+            None,
+            "an earlier incarnation's"
+        );
+        let assigned = drains().map(|operation| Operation {
+            token: Some(token),
+            ..operation
+        });
         assert_eq!(of(me, assigned), None, "the new owner");
     }
 }

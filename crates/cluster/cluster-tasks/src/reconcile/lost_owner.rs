@@ -23,18 +23,34 @@ pub(super) fn stale_connections(
     let spec = state.spec.as_ref()?;
     // The calls that entered through a lost second entrance still have media, and an abort would end them.
     spec.floating_ip(ip).filter(|ip| ip.joins.is_none())?;
-    let operation = assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;
+    let operation =
+        assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;
     let lost = spec.node(operation.from.as_ref()?.node)?;
-    let mut owners = spec.first_entrances().filter_map(|ip| state.owner(&ip.name));
+    let mut owners = spec
+        .first_entrances()
+        .filter_map(|ip| state.owner(&ip.name));
     if reachable.contains(&lost.id) || owners.any(|owner| owner.node == lost.id) {
         return None;
     }
     let is_shared = |host: &IpAddr| {
-        host.is_loopback() || spec.nodes.iter().any(|node| node.id != lost.id && node.peer.ip() == *host)
+        host.is_loopback()
+            || spec
+                .nodes
+                .iter()
+                .any(|node| node.id != lost.id && node.peer.ip() == *host)
     };
-    let clients =
-        lost.http.iter().chain([&lost.peer]).map(SocketAddr::ip).filter(|host| !is_shared(host)).collect();
-    let servers = spec.upstreams.iter().filter_map(|upstream| upstream.address.parse().ok()).collect();
+    let clients = lost
+        .http
+        .iter()
+        .chain([&lost.peer])
+        .map(SocketAddr::ip)
+        .filter(|host| !is_shared(host))
+        .collect();
+    let servers = spec
+        .upstreams
+        .iter()
+        .filter_map(|upstream| upstream.address.parse().ok())
+        .collect();
     Some(StaleConnections { servers, clients })
 }
 
@@ -49,8 +65,12 @@ mod tests {
     fn only_a_node_that_is_still_silent_loses_its_connections() {
         let mut state = moved_state(StepResult::TimedOut);
         let clients = |state: &State, reachable: &[u64]| {
-            stale_connections(state, &ip(), &reachable.iter().copied().map(NodeId).collect())
-                .map(|stale| stale.clients)
+            stale_connections(
+                state,
+                &ip(),
+                &reachable.iter().copied().map(NodeId).collect(),
+            )
+            .map(|stale| stale.clients)
         };
         assert_eq!(clients(&state, &[3]), None, "a planned move");
         Arc::make_mut(&mut state.history[0]).reason = Reason::OwnerSilent;

@@ -80,20 +80,30 @@ impl ConditionTracker {
     ) -> RedisServerView {
         let mut server = seen.server;
         if let RedisRole::Primary { replicas } = &mut server.part {
-            if self.replica_lags(at, seen) && !DisabledRules::for_thread().has(DisabledRule::RedisLagIgnored)
+            if self.replica_lags(at, seen)
+                && !DisabledRules::for_thread().has(DisabledRule::RedisLagIgnored)
             {
                 *replicas = 0;
             }
             if let Some(token) = token.filter(|_| seen.persistent && !seen.disk_fails) {
                 let (incarnation, had_keys) = (server.incarnation, server.keys > 0);
-                self.checkpoint = Some(DiskCheckpoint { token, incarnation, at, had_keys });
+                self.checkpoint = Some(DiskCheckpoint {
+                    token,
+                    incarnation,
+                    at,
+                    had_keys,
+                });
             }
         }
-        self.disk_failing_since = seen.disk_fails.then(|| self.disk_failing_since.unwrap_or(at));
+        self.disk_failing_since = seen
+            .disk_fails
+            .then(|| self.disk_failing_since.unwrap_or(at));
         server.condition = RedisCondition {
             disk_failing: self.disk_failing_since.map(|since| at.since(since)),
             memory: self.memory(at, seen),
-            progress: self.replicated(at, seen).or_else(|| self.restored(at, seen)),
+            progress: self
+                .replicated(at, seen)
+                .or_else(|| self.restored(at, seen)),
         };
         server
     }
@@ -104,37 +114,67 @@ impl ConditionTracker {
         if std::mem::replace(&mut self.own_history, seen.history) != seen.history {
             samples.clear();
         }
-        samples.push_back(OffsetSample { at, offset: seen.server.offset });
-        while samples.get(1).is_some_and(|second| at.since(second.at) > FAR_BEHIND) {
+        samples.push_back(OffsetSample {
+            at,
+            offset: seen.server.offset,
+        });
+        while samples
+            .get(1)
+            .is_some_and(|second| at.since(second.at) > FAR_BEHIND)
+        {
             samples.pop_front();
         }
-        let limit = if self.replica_lags { CAUGHT_UP } else { FAR_BEHIND };
-        let missing = samples.iter().find(|sample| sample.offset > seen.acknowledged);
+        let limit = if self.replica_lags {
+            CAUGHT_UP
+        } else {
+            FAR_BEHIND
+        };
+        let missing = samples
+            .iter()
+            .find(|sample| sample.offset > seen.acknowledged);
         self.replica_lags = missing.is_some_and(|sample| at.since(sample.at) > limit);
         self.replica_lags
     }
 
     /// Returns the progress of a replica. Offsets are comparable only within one replication history.
     fn replicated(&mut self, at: BootTime, seen: &RedisObservation) -> Option<RedisProgress> {
-        let (token, _) = self.primary.filter(|(_, history)| *history == seen.history)?;
-        let reached = self.primary_offsets.iter().rposition(|sample| sample.offset <= seen.server.offset)?;
+        let (token, _) = self
+            .primary
+            .filter(|(_, history)| *history == seen.history)?;
+        let reached = self
+            .primary_offsets
+            .iter()
+            .rposition(|sample| sample.offset <= seen.server.offset)?;
         self.primary_offsets.drain(..reached);
-        Some(RedisProgress { token, behind: at.since(self.primary_offsets.front()?.at) })
+        Some(RedisProgress {
+            token,
+            behind: at.since(self.primary_offsets.front()?.at),
+        })
     }
 
     /// Returns the progress of a primary that has restarted from its disk. An empty server has lost that disk.
     fn restored(&self, at: BootTime, seen: &RedisObservation) -> Option<RedisProgress> {
-        let saved = self.checkpoint.filter(|saved| saved.incarnation != seen.server.incarnation)?;
-        (seen.server.keys > 0 || !saved.had_keys)
-            .then(|| RedisProgress { token: saved.token, behind: at.since(saved.at) + UNSAVED_MAX })
+        let saved = self
+            .checkpoint
+            .filter(|saved| saved.incarnation != seen.server.incarnation)?;
+        (seen.server.keys > 0 || !saved.had_keys).then(|| RedisProgress {
+            token: saved.token,
+            behind: at.since(saved.at) + UNSAVED_MAX,
+        })
     }
 
     fn memory(&mut self, at: BootTime, seen: &RedisObservation) -> RedisMemory {
-        self.memory_low = seen.memory_percent >= if self.memory_low { MEMORY_SUFFICIENT } else { MEMORY_LOW };
+        self.memory_low = seen.memory_percent
+            >= if self.memory_low {
+                MEMORY_SUFFICIENT
+            } else {
+                MEMORY_LOW
+            };
         if seen.out_of_memory {
             self.exhausted_at = Some(at);
         }
-        self.exhausted_at.take_if(|last| !self.memory_low || at.since(*last) > EXHAUSTED_FOR);
+        self.exhausted_at
+            .take_if(|last| !self.memory_low || at.since(*last) > EXHAUSTED_FOR);
         match (self.exhausted_at, self.memory_low) {
             (Some(_), _) => RedisMemory::Exhausted,
             (None, true) => RedisMemory::Low,
@@ -167,7 +207,11 @@ mod tests {
             silence: Some(Duration::from_secs(1)),
             condition: RedisCondition::default(),
         };
-        RedisObservation { history: HISTORY, persistent: true, ..RedisObservation::of(server) }
+        RedisObservation {
+            history: HISTORY,
+            persistent: true,
+            ..RedisObservation::of(server)
+        }
     }
 
     fn replica(offset: u64) -> RedisObservation {
@@ -175,11 +219,25 @@ mod tests {
     }
 
     fn primary(offset: u64, acknowledged: u64) -> RedisObservation {
-        RedisObservation { acknowledged, ..observation(RedisRole::Primary { replicas: 1 }, offset) }
+        RedisObservation {
+            acknowledged,
+            ..observation(RedisRole::Primary { replicas: 1 }, offset)
+        }
     }
 
-    fn seconds_behind(tracker: &mut ConditionTracker, now: u64, seen: &RedisObservation) -> Option<u64> {
-        Some(tracker.observe(second(now), seen, None).condition.progress?.behind.as_secs())
+    fn seconds_behind(
+        tracker: &mut ConditionTracker,
+        now: u64,
+        seen: &RedisObservation,
+    ) -> Option<u64> {
+        Some(
+            tracker
+                .observe(second(now), seen, None)
+                .condition
+                .progress?
+                .behind
+                .as_secs(),
+        )
     }
 
     #[test]
@@ -192,8 +250,14 @@ mod tests {
             }
         }
         assert_eq!(tracker.primary_offsets.len(), SAMPLES_MAX);
-        assert_eq!(seconds_behind(&mut tracker, 2_000, &replica(360)), Some(1_997));
-        assert_eq!(seconds_behind(&mut tracker, 2_000, &replica(197_450)), Some(26));
+        assert_eq!(
+            seconds_behind(&mut tracker, 2_000, &replica(360)),
+            Some(1_997)
+        );
+        assert_eq!(
+            seconds_behind(&mut tracker, 2_000, &replica(197_450)),
+            Some(26)
+        );
     }
 
     #[test]
@@ -201,7 +265,17 @@ mod tests {
         let mut tracker = ConditionTracker::default();
         assert_eq!(seconds_behind(&mut tracker, 1, &replica(500)), None);
         tracker.record_primary(token(), HISTORY, second(1), 100);
-        assert_eq!(seconds_behind(&mut tracker, 2, &RedisObservation { history: 8, ..replica(500) }), None);
+        assert_eq!(
+            seconds_behind(
+                &mut tracker,
+                2,
+                &RedisObservation {
+                    history: 8,
+                    ..replica(500)
+                }
+            ),
+            None
+        );
         assert_eq!(seconds_behind(&mut tracker, 2, &replica(99)), None);
     }
 
@@ -213,13 +287,27 @@ mod tests {
             seen
         };
         let mut tracker = ConditionTracker::default();
-        let volatile = RedisObservation { persistent: false, ..primary(0, 0) };
+        let volatile = RedisObservation {
+            persistent: false,
+            ..primary(0, 0)
+        };
         tracker.observe(second(9), &volatile, Some(token()));
         assert_eq!(seconds_behind(&mut tracker, 9, &restarted(1)), None);
         tracker.observe(second(10), &primary(0, 0), Some(token()));
-        tracker.observe(second(60), &RedisObservation { disk_fails: true, ..primary(0, 0) }, Some(token()));
+        tracker.observe(
+            second(60),
+            &RedisObservation {
+                disk_fails: true,
+                ..primary(0, 0)
+            },
+            Some(token()),
+        );
         assert_eq!(seconds_behind(&mut tracker, 61, &restarted(1)), Some(53));
-        assert_eq!(seconds_behind(&mut tracker, 61, &restarted(0)), None, "the disk was emptied");
+        assert_eq!(
+            seconds_behind(&mut tracker, 61, &restarted(0)),
+            None,
+            "the disk was emptied"
+        );
     }
 
     #[test]
@@ -249,8 +337,16 @@ mod tests {
             (16, 100, true, Exhausted),
             (17, 84, false, Sufficient),
         ] {
-            let seen = RedisObservation { memory_percent, out_of_memory, ..primary(0, 0) };
-            assert_eq!(tracker.observe(second(now), &seen, None).condition.memory, expected, "second {now}");
+            let seen = RedisObservation {
+                memory_percent,
+                out_of_memory,
+                ..primary(0, 0)
+            };
+            assert_eq!(
+                tracker.observe(second(now), &seen, None).condition.memory,
+                expected,
+                "second {now}"
+            );
         }
     }
 }

@@ -66,11 +66,17 @@ pub trait RedisControl: Send + Sync + 'static {
     fn inspect(&self, at: SocketAddr) -> impl Future<Output = Option<RedisObservation>> + Send;
 
     /// Requests a role change. The next inspection shows whether it succeeded.
-    fn change_role(&self, at: SocketAddr, order: RedisRoleChange) -> impl Future<Output = ()> + Send;
+    fn change_role(
+        &self,
+        at: SocketAddr,
+        order: RedisRoleChange,
+    ) -> impl Future<Output = ()> + Send;
 
     /// Queries any server from this host, with the credentials of the local endpoint.
-    fn probe(&self, at: SocketAddr)
-    -> impl Future<Output = Result<RedisPosition, RedisAccessFailure>> + Send;
+    fn probe(
+        &self,
+        at: SocketAddr,
+    ) -> impl Future<Output = Result<RedisPosition, RedisAccessFailure>> + Send;
 
     /// Returns the state of the local endpoint.
     fn endpoint(&self) -> RedisEndpointStatus;

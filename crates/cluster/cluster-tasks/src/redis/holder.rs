@@ -55,11 +55,23 @@ impl PermitHolder {
                 self.stopped = self.stopped.max(upto);
                 self.permit.take_if(|permit| Some(permit.token) <= upto);
             }
-            RedisRouteUpdate::Use { server, token, until } => {
+            RedisRouteUpdate::Use {
+                server,
+                token,
+                until,
+            } => {
                 let is_stopped = Some(token) <= self.stopped
                     && !DisabledRules::for_thread().has(DisabledRule::PermitAfterStop);
-                if !is_stopped && self.permit.is_none_or(|held| (held.token, held.until) < (token, until)) {
-                    self.permit = Some(HeldPermit { server, token, until });
+                if !is_stopped
+                    && self
+                        .permit
+                        .is_none_or(|held| (held.token, held.until) < (token, until))
+                {
+                    self.permit = Some(HeldPermit {
+                        server,
+                        token,
+                        until,
+                    });
                 }
             }
         }
@@ -78,7 +90,8 @@ pub trait PermitClient {
     fn permit(&self) -> Option<HeldPermit>;
 
     /// Asks one node. `None`: no primary is confirmed, or the call failed or timed out.
-    fn request(&self, node: NodeId, timeout: Duration) -> impl Future<Output = Option<PermitGrant>>;
+    fn request(&self, node: NodeId, timeout: Duration)
+    -> impl Future<Output = Option<PermitGrant>>;
 
     /// Passes a message to the endpoint's [`PermitHolder`].
     fn apply(&self, route_update: &RedisRouteUpdate);
@@ -90,13 +103,23 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
     let (mut requests, mut turn) = (FuturesUnordered::new(), 0_usize);
     loop {
         let (duration, sent) = (client.permit_duration(), M::boot_now());
-        let is_overdue = client.permit().is_none_or(|permit| permit.until < sent + duration / 4 * 3);
-        let nodes = if is_overdue { client.nodes() } else { Vec::new() };
+        let is_overdue = client
+            .permit()
+            .is_none_or(|permit| permit.until < sent + duration / 4 * 3);
+        let nodes = if is_overdue {
+            client.nodes()
+        } else {
+            Vec::new()
+        };
         if let Some(index) = turn.checked_rem(nodes.len()) {
             let node = nodes[index];
             turn = index + 1;
             requests.push(async move {
-                let Some(PermitGrant { server, token, duration }) = client.request(node, duration).await
+                let Some(PermitGrant {
+                    server,
+                    token,
+                    duration,
+                }) = client.request(node, duration).await
                 else {
                     return;
                 };
@@ -105,7 +128,11 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
                 } else {
                     sent
                 };
-                client.apply(&RedisRouteUpdate::Use { server, token, until: start + duration });
+                client.apply(&RedisRouteUpdate::Use {
+                    server,
+                    token,
+                    until: start + duration,
+                });
             });
         }
         let mut pause = pin!(M::sleep(duration / RENEWALS));
@@ -124,12 +151,21 @@ mod tests {
     use super::*;
 
     fn grant(epoch: u64, until: u64) -> RedisRouteUpdate {
-        let (server, until) = (([10, 0, 0, 1], 6_380).into(), BootTime(Duration::from_secs(until)));
-        RedisRouteUpdate::Use { server, token: Token::new(1, epoch), until }
+        let (server, until) = (
+            ([10, 0, 0, 1], 6_380).into(),
+            BootTime(Duration::from_secs(until)),
+        );
+        RedisRouteUpdate::Use {
+            server,
+            token: Token::new(1, epoch),
+            until,
+        }
     }
 
     fn stop(epoch: u64) -> RedisRouteUpdate {
-        RedisRouteUpdate::Stop { upto: Some(Token::new(1, epoch)) }
+        RedisRouteUpdate::Stop {
+            upto: Some(Token::new(1, epoch)),
+        }
     }
 
     fn after(messages: &[RedisRouteUpdate]) -> Option<(u64, u64)> {
@@ -137,7 +173,9 @@ mod tests {
         for message in messages {
             holder.apply(message);
         }
-        holder.permit().map(|permit| (permit.token.epoch.0, permit.until.0.as_secs()))
+        holder
+            .permit()
+            .map(|permit| (permit.token.epoch.0, permit.until.0.as_secs()))
     }
 
     #[test]
@@ -148,7 +186,13 @@ mod tests {
 
     #[test]
     fn late_messages_do_not_replace_a_newer_permit() {
-        let late = [grant(2, 5), stop(1), grant(1, 9), grant(2, 4), RedisRouteUpdate::Stop { upto: None }];
+        let late = [
+            grant(2, 5),
+            stop(1),
+            grant(1, 9),
+            grant(2, 4),
+            RedisRouteUpdate::Stop { upto: None },
+        ];
         assert_eq!(after(&late), Some((2, 5)));
     }
 }

@@ -62,9 +62,16 @@ struct StoppedTokens {
 impl PermitIssuer {
     /// `changed` is notified when a report is due.
     pub fn new(changed: Arc<Notify>) -> Self {
-        let known = StoppedTokens { stopped: None, obeyed: None };
+        let known = StoppedTokens {
+            stopped: None,
+            obeyed: None,
+        };
         let route_update = watch::Sender::new(RedisRouteUpdate::Stop { upto: None });
-        Self(Arc::new(IssuerState { route_update, known: Mutex::new(known), changed }))
+        Self(Arc::new(IssuerState {
+            route_update,
+            known: Mutex::new(known),
+            changed,
+        }))
     }
 
     fn stopped_tokens(&self) -> MutexGuard<'_, StoppedTokens> {
@@ -100,7 +107,9 @@ impl PermitIssuer {
             self.0.changed.notify_one();
         }
         known.stopped = known.stopped.max(upto);
-        self.publish(RedisRouteUpdate::Stop { upto: known.stopped });
+        self.publish(RedisRouteUpdate::Stop {
+            upto: known.stopped,
+        });
     }
 
     fn issue(&self, server: SocketAddr, primary: &RedisPrimary, requested_at: BootTime) {
@@ -109,7 +118,11 @@ impl PermitIssuer {
         if known.stopped.is_some_and(|stopped| token <= stopped) {
             return;
         }
-        self.publish(RedisRouteUpdate::Use { server, token, until });
+        self.publish(RedisRouteUpdate::Use {
+            server,
+            token,
+            until,
+        });
     }
 
     fn publish(&self, route_update: RedisRouteUpdate) {
@@ -132,8 +145,9 @@ impl PermitIssuer {
         loop {
             let state = raft.state();
             let primary = state.redis.usable().cloned();
-            let again =
-                primary.as_ref().map_or_else(|| timing(&raft).lease, |primary| primary.permit / RENEWALS);
+            let again = primary
+                .as_ref()
+                .map_or_else(|| timing(&raft).lease, |primary| primary.permit / RENEWALS);
             let work = async {
                 match &primary {
                     None => self.stop(state.redis.token()),
@@ -159,7 +173,9 @@ impl PermitIssuer {
         primary: &RedisPrimary,
     ) {
         let requested_at = M::boot_now();
-        let Some(state) = confirmed_state(raft, peers, me, primary.permit).await else { return };
+        let Some(state) = confirmed_state(raft, peers, me, primary.permit).await else {
+            return;
+        };
         let requested_at = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
             M::boot_now()
         } else {
@@ -167,7 +183,10 @@ impl PermitIssuer {
         };
         // Until this incarnation is committed, the leader may still rely on the previous incarnation's report
         // about the endpoint.
-        let is_known = state.nodes.get(&me).is_some_and(|known| known.incarnation == incarnation);
+        let is_known = state
+            .nodes
+            .get(&me)
+            .is_some_and(|known| known.incarnation == incarnation);
         if is_known
             && let Some(primary) = state.redis.usable()
             && let Some(server) = address(&state, primary.node)
@@ -187,7 +206,8 @@ pub(crate) async fn grant<M: NodeRuntime, P: PeerRpc>(
     let timeout = raft.state().redis.usable()?.permit;
     let state = confirmed_state(raft, peers, me, timeout).await?;
     // An older node reports its endpoint as stopped when its own permits have expired.
-    let is_allowed = state.format >= Format::MEETINGS && state.spec.as_ref()?.node(node)?.kind.serves();
+    let is_allowed =
+        state.format >= Format::MEETINGS && state.spec.as_ref()?.node(node)?.kind.serves();
     let primary = state.redis.usable().filter(|_| is_allowed)?;
     Some(PermitGrant {
         server: address(&state, primary.node)?,
@@ -229,7 +249,11 @@ mod tests {
         let permits = PermitIssuer::new(Arc::default());
         permits.issue(server(), &primary(1, Duration::ZERO), M::boot_now());
         permits.stop(Some(Token::new(1, 1)));
-        assert_eq!(permits.view(), EndpointView::InUse, "another node may have renewed the expired permit");
+        assert_eq!(
+            permits.view(),
+            EndpointView::InUse,
+            "another node may have renewed the expired permit"
+        );
         permits.confirm_stopped(Token::new(1, 1));
         assert_eq!(permits.view(), EndpointView::Stopped(Token::new(1, 1)));
     }
@@ -241,8 +265,16 @@ mod tests {
         let permits = PermitIssuer::new(Arc::default());
         permits.stop(Some(Token::new(1, 1)));
         permits.issue(server(), &primary(1, long), M::boot_now());
-        assert_eq!(*permits.subscribe().borrow(), RedisRouteUpdate::Stop { upto: Some(Token::new(1, 1)) });
+        assert_eq!(
+            *permits.subscribe().borrow(),
+            RedisRouteUpdate::Stop {
+                upto: Some(Token::new(1, 1))
+            }
+        );
         permits.issue(server(), &primary(2, long), M::boot_now());
-        assert!(matches!(*permits.subscribe().borrow(), RedisRouteUpdate::Use { .. }));
+        assert!(matches!(
+            *permits.subscribe().borrow(),
+            RedisRouteUpdate::Use { .. }
+        ));
     }
 }

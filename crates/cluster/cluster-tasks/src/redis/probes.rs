@@ -28,11 +28,17 @@ pub(super) async fn run<M: NodeRuntime>(
     loop {
         let state = raft.state();
         let mut servers = servers(&state);
-        if control.endpoint() == RedisEndpointStatus::Absent && servers.iter().all(|(node, _)| *node != me) {
+        if control.endpoint() == RedisEndpointStatus::Absent
+            && servers.iter().all(|(node, _)| *node != me)
+        {
             servers.clear();
         }
         status.retain_access(|probed| servers.iter().any(|(node, _)| *node == probed));
-        let primary = state.redis.primary.as_ref().filter(|primary| primary.node != me);
+        let primary = state
+            .redis
+            .primary
+            .as_ref()
+            .filter(|primary| primary.node != me);
         let probes = servers.into_iter().map(|(node, at)| async move {
             let sent = M::boot_now();
             let probed = M::timeout(PROBE_TIMEOUT, control.probe(at)).await;
@@ -50,7 +56,11 @@ pub(super) async fn run<M: NodeRuntime>(
 }
 
 fn servers(state: &State) -> Vec<(NodeId, SocketAddr)> {
-    let Some(spec) = &state.spec else { return Vec::new() };
+    let Some(spec) = &state.spec else {
+        return Vec::new();
+    };
     let servers = spec.redis.servers.iter();
-    servers.filter_map(|server| Some((spec.node_named(&server.node)?.id, server.address))).collect()
+    servers
+        .filter_map(|server| Some((spec.node_named(&server.node)?.id, server.address)))
+        .collect()
 }

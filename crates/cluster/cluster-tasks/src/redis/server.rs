@@ -51,8 +51,11 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         loop {
             self.beside.record_endpoint(self.control.endpoint());
             let state = self.raft.state();
-            let at =
-                state.spec.as_ref().and_then(|spec| spec.redis_server(self.me)).map(|server| server.address);
+            let at = state
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.redis_server(self.me))
+                .map(|server| server.address);
             if let Some(at) = at {
                 self.reconcile(&state, at).await;
             } else {
@@ -60,8 +63,11 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             }
             record_success();
             // Commands wait until the leader has seen both new roles.
-            let is_swapping =
-                state.redis.switch.as_ref().is_some_and(|switch| switch.fenced && switch.to.is_some());
+            let is_swapping = state
+                .redis
+                .switch
+                .as_ref()
+                .is_some_and(|switch| switch.fenced && switch.to.is_some());
             let again = if is_swapping {
                 INTERVAL_MIN
             } else {
@@ -77,10 +83,18 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
 
     async fn reconcile(&self, state: &State, at: SocketAddr) {
         let seen = self.inspect(state, at).await;
-        let is_current = state.nodes.get(&self.me).is_some_and(|known| known.incarnation == self.incarnation);
-        let Some(order) = seen.and_then(|seen| permitted(state, self.me, &seen, is_current)) else { return };
+        let is_current = state
+            .nodes
+            .get(&self.me)
+            .is_some_and(|known| known.incarnation == self.incarnation);
+        let Some(order) = seen.and_then(|seen| permitted(state, self.me, &seen, is_current)) else {
+            return;
+        };
         tracing::info!(?order, "this node is changing the role of its local Redis");
-        if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order)).await.is_err() {
+        if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order))
+            .await
+            .is_err()
+        {
             return; // The next inspection follows soon.
         }
         self.inspect(state, at).await;
@@ -88,19 +102,27 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
 
     async fn inspect(&self, state: &State, at: SocketAddr) -> Option<RedisObservation> {
         let looked = M::boot_now();
-        let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at)).await.ok().flatten();
+        let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at))
+            .await
+            .ok()
+            .flatten();
         let inspected = seen.map(|seen| (self.me, seen.server.incarnation));
         let primary = state
             .redis
             .primary
             .as_ref()
             .filter(|primary| Some((primary.node, primary.incarnation)) == inspected);
-        if self.beside.record(looked, seen.as_ref(), primary.map(|primary| primary.token)) {
-            let role = seen.as_ref().map_or("not responding", |seen| match seen.server.part {
-                RedisRole::Primary { .. } => "primary",
-                RedisRole::Replica { linked: true } => "replica",
-                RedisRole::Replica { linked: false } => "replica without a link",
-            });
+        if self
+            .beside
+            .record(looked, seen.as_ref(), primary.map(|primary| primary.token))
+        {
+            let role = seen
+                .as_ref()
+                .map_or("not responding", |seen| match seen.server.part {
+                    RedisRole::Primary { .. } => "primary",
+                    RedisRole::Replica { linked: true } => "replica",
+                    RedisRole::Replica { linked: false } => "replica without a link",
+                });
             tracing::info!(role, "local Redis changed state");
             tracing::debug!(?seen, "state of the local Redis");
             self.changed.notify_one();
@@ -118,8 +140,10 @@ fn permitted(
     is_current: bool,
 ) -> Option<RedisRoleChange> {
     let order = wanted(state, me, seen)?;
-    let demotes =
-        matches!((seen.server.part, order), (RedisRole::Primary { .. }, RedisRoleChange::Follow(_)));
+    let demotes = matches!(
+        (seen.server.part, order),
+        (RedisRole::Primary { .. }, RedisRoleChange::Follow(_))
+    );
     (is_current || !demotes).then_some(order)
 }
 
@@ -129,12 +153,16 @@ fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRol
     let address = |node| spec.redis_server(node).map(|server| server.address);
     let last = state.redis.primary.as_ref()?;
     let leads = matches!(seen.server.part, RedisRole::Primary { .. });
-    let ignores_incarnation = DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
-    let is_last = last.node == me && (last.incarnation == seen.server.incarnation || ignores_incarnation);
+    let ignores_incarnation =
+        DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
+    let is_last =
+        last.node == me && (last.incarnation == seen.server.incarnation || ignores_incarnation);
     if let Some(switch) = &state.redis.switch {
         // Until the next primary is chosen, all roles stay as they are, so that the replicas keep receiving
         // the old primary's data.
-        let to = switch.to.filter(|to| switch.fenced && *to != me && is_last && leads)?;
+        let to = switch
+            .to
+            .filter(|to| switch.fenced && *to != me && is_last && leads)?;
         return address(to).map(RedisRoleChange::HandOver);
     }
     if is_last {
@@ -164,10 +192,15 @@ mod tests {
     fn state(mode: RedisMode) -> State {
         let text = include_str!("../../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
-        let server =
-            |index: usize, node| RedisServerSpec { node: spec.nodes[index].name.clone(), address: at(node) };
+        let server = |index: usize, node| RedisServerSpec {
+            node: spec.nodes[index].name.clone(),
+            address: at(node),
+        };
         spec.redis.servers = vec![server(0, 1), server(2, 3)];
-        let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let mut state = State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        };
         state.redis.primary = Some(RedisPrimary {
             node: NodeId(1),
             incarnation: RedisIncarnation(1),
@@ -189,7 +222,10 @@ mod tests {
             silence: None,
             condition: RedisCondition::default(),
         };
-        RedisObservation { follows, ..RedisObservation::of(server) }
+        RedisObservation {
+            follows,
+            ..RedisObservation::of(server)
+        }
     }
 
     const LEADS: RedisRole = RedisRole::Primary { replicas: 0 };
@@ -199,19 +235,41 @@ mod tests {
     fn each_server_gets_its_assigned_role() {
         let state = state(RedisMode::Solo);
         let wanted = |me, seen: &RedisObservation| wanted(&state, NodeId(me), seen);
-        assert_eq!(wanted(1, &seen(1, FOLLOWS, None)), Some(RedisRoleChange::Lead { paired: false }));
+        assert_eq!(
+            wanted(1, &seen(1, FOLLOWS, None)),
+            Some(RedisRoleChange::Lead { paired: false })
+        );
         assert_eq!(wanted(1, &seen(1, LEADS, None)), None);
-        assert_eq!(wanted(3, &seen(3, LEADS, None)), Some(RedisRoleChange::Follow(at(1))));
-        assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(9)))), Some(RedisRoleChange::Follow(at(1))));
+        assert_eq!(
+            wanted(3, &seen(3, LEADS, None)),
+            Some(RedisRoleChange::Follow(at(1)))
+        );
+        assert_eq!(
+            wanted(3, &seen(3, FOLLOWS, Some(at(9)))),
+            Some(RedisRoleChange::Follow(at(1)))
+        );
         assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(1)))), None);
-        assert_eq!(wanted(1, &seen(2, FOLLOWS, None)), None, "another incarnation has other data");
+        assert_eq!(
+            wanted(1, &seen(2, FOLLOWS, None)),
+            None,
+            "another incarnation has other data"
+        );
     }
 
     #[test]
     fn a_state_from_before_the_start_demotes_no_primary() {
-        let order =
-            |is_current| permitted(&state(RedisMode::Solo), NodeId(3), &seen(3, LEADS, None), is_current);
-        assert_eq!((order(false), order(true)), (None, Some(RedisRoleChange::Follow(at(1)))));
+        let order = |is_current| {
+            permitted(
+                &state(RedisMode::Solo),
+                NodeId(3),
+                &seen(3, LEADS, None),
+                is_current,
+            )
+        };
+        assert_eq!(
+            (order(false), order(true)),
+            (None, Some(RedisRoleChange::Follow(at(1))))
+        );
     }
 
     #[test]
@@ -225,11 +283,22 @@ mod tests {
             fenced: false,
         };
         state.redis.switch = Some(switch.clone());
-        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), None, "a host may still write");
+        assert_eq!(
+            wanted(&state, NodeId(1), &seen(1, LEADS, None)),
+            None,
+            "a host may still write"
+        );
         switch.fenced = true;
         state.redis.switch = Some(switch.clone());
-        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), Some(RedisRoleChange::HandOver(at(3))));
-        assert_eq!(wanted(&state, NodeId(1), &seen(1, FOLLOWS, Some(at(3)))), None, "it has");
+        assert_eq!(
+            wanted(&state, NodeId(1), &seen(1, LEADS, None)),
+            Some(RedisRoleChange::HandOver(at(3)))
+        );
+        assert_eq!(
+            wanted(&state, NodeId(1), &seen(1, FOLLOWS, Some(at(3)))),
+            None,
+            "it has"
+        );
         assert_eq!(wanted(&state, NodeId(3), &seen(3, LEADS, None)), None);
         switch.to = None;
         state.redis.switch = Some(switch);

@@ -31,14 +31,20 @@ impl LocalRedisStatus {
     /// Returns the status from the last inspection.
     pub fn latest<M: NodeRuntime>(&self) -> Option<RedisServerView> {
         let (looked, server) = self.known().server?;
-        Some(RedisServerView { age: M::boot_now().since(looked), ..server })
+        Some(RedisServerView {
+            age: M::boot_now().since(looked),
+            ..server
+        })
     }
 
     /// Returns these observations as part of a report. Paths matter only on a host with an endpoint.
     pub fn view<M: NodeRuntime>(&self) -> RedisView {
         let server = self.latest::<M>();
         let known = self.known();
-        let access = known.access.iter().filter(|_| known.endpoint != RedisEndpointStatus::Absent);
+        let access = known
+            .access
+            .iter()
+            .filter(|_| known.endpoint != RedisEndpointStatus::Absent);
         RedisView {
             server,
             endpoint_waits: known.endpoint == RedisEndpointStatus::Waiting,
@@ -76,15 +82,27 @@ impl LocalRedisStatus {
 
     /// Records the offset of the primary on another host. `at` is a time before the request.
     pub(super) fn record_primary(&self, token: Token, history: u64, at: BootTime, offset: u64) {
-        self.known().tracker.record_primary(token, history, at, offset);
+        self.known()
+            .tracker
+            .record_primary(token, history, at, offset);
     }
 
     /// Stores the result of a probe that ended at `now`.
-    pub(super) fn record_access(&self, node: NodeId, now: BootTime, failure: Option<RedisAccessFailure>) {
+    pub(super) fn record_access(
+        &self,
+        node: NodeId,
+        now: BootTime,
+        failure: Option<RedisAccessFailure>,
+    ) {
         let access = &mut self.known().access;
-        let failing = access.get(&node).filter(|(_, last)| *last != RedisAccess::Reached);
+        let failing = access
+            .get(&node)
+            .filter(|(_, last)| *last != RedisAccess::Reached);
         let since = failing.map_or(now, |(since, _)| *since);
-        let failed = |cause| RedisAccess::Failed { cause, lasted: now.since(since) };
+        let failed = |cause| RedisAccess::Failed {
+            cause,
+            lasted: now.since(since),
+        };
         access.insert(node, (since, failure.map_or(RedisAccess::Reached, failed)));
     }
 

@@ -36,7 +36,13 @@ struct Roles {
 pub(super) struct AddressRoles(Arc<Mutex<Roles>>);
 
 impl AddressRoles {
-    pub(super) fn follow(&self, me: NodeId, state: &State, arrivals: &Arrivals, handles: &FloatingIpHandles) {
+    pub(super) fn follow(
+        &self,
+        me: NodeId,
+        state: &State,
+        arrivals: &Arrivals,
+        handles: &FloatingIpHandles,
+    ) {
         let Some(spec) = &state.spec else { return };
         let own = spec
             .floating_ips
@@ -45,9 +51,17 @@ impl AddressRoles {
         let roles = own.map(|ip| {
             let role = if ip.provider.is_routed() {
                 let is_owner = state.owner(&ip.name).is_some_and(|owner| owner.node == me);
-                Role::Routed { is_confirmed_here: is_owner && arrivals.of(&ip.name) != Arrival::Pending }
+                Role::Routed {
+                    is_confirmed_here: is_owner && arrivals.of(&ip.name) != Arrival::Pending,
+                }
             } else {
-                Role::Leased(handles.of(&ip.name).as_ref().map(Arc::downgrade).unwrap_or_default())
+                Role::Leased(
+                    handles
+                        .of(&ip.name)
+                        .as_ref()
+                        .map(Arc::downgrade)
+                        .unwrap_or_default(),
+                )
             };
             (ip.address, role)
         });
@@ -84,7 +98,9 @@ impl AddressRoles {
         for role in roles.by_address.values_mut() {
             *role = match role {
                 Role::Leased(_) => Role::Leased(Weak::new()),
-                Role::Routed { .. } => Role::Routed { is_confirmed_here: false },
+                Role::Routed { .. } => Role::Routed {
+                    is_confirmed_here: false,
+                },
             };
         }
     }
@@ -113,7 +129,10 @@ impl AddressRoles {
 
     /// Whether this node may send from the address now.
     pub(super) fn may_send(&self, address: IpAddr) -> bool {
-        let is_routed = matches!(self.0.lock().by_address.get(&address), Some(Role::Routed { .. }));
+        let is_routed = matches!(
+            self.0.lock().by_address.get(&address),
+            Some(Role::Routed { .. })
+        );
         is_routed || self.holds(address)
     }
 

@@ -26,7 +26,11 @@ impl Blockage {
 
     /// Returns whether the packets have been dropped for long enough. It then starts again.
     pub(super) fn review(&mut self, now: BootTime) -> bool {
-        let Self { has_passed, has_offered, dropped } = std::mem::take(self);
+        let Self {
+            has_passed,
+            has_offered,
+            dropped,
+        } = std::mem::take(self);
         let earlier = dropped.filter(|(_, last)| !has_passed && now.since(*last) <= GAP_MAX);
         let dropped = if has_offered && !has_passed {
             Some((earlier.map_or(now, |(first, _)| first), now))
@@ -57,6 +61,10 @@ mod tests {
     #[test]
     fn only_a_lasting_loss_of_all_packets_is_a_blockage() {
         assert!(is_blocked("++xxxxxx") && is_blocked("x x  x"));
-        assert!(!is_blocked("xxxxx+xxxxx+") && !is_blocked("x      x      x") && !is_blocked("xx        "));
+        assert!(
+            !is_blocked("xxxxx+xxxxx+")
+                && !is_blocked("x      x      x")
+                && !is_blocked("xx        ")
+        );
     }
 }

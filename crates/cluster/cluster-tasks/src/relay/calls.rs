@@ -30,7 +30,10 @@ impl CallClients {
     pub fn of<'a>(checks: impl Iterator<Item = &'a IceCheck>) -> Self {
         let mut transports = BTreeMap::<_, Vec<_>>::new();
         for check in checks {
-            transports.entry((check.flow.tuple.port, check.username())).or_default().push(check);
+            transports
+                .entry((check.flow.tuple.port, check.username()))
+                .or_default()
+                .push(check);
         }
         let mut this = Self::default();
         for checks in transports.into_values() {
@@ -56,7 +59,9 @@ impl CallClients {
         let must_close = |tunnel: &CallTunnel| match tunnel.client {
             None => !self.stranded.is_empty(),
             Some(client) if self.stranded.contains(&client) => true,
-            Some(client) => !self.following.contains(&client) && (has_stranger || may_be_unseen(tunnel)),
+            Some(client) => {
+                !self.following.contains(&client) && (has_stranger || may_be_unseen(tunnel))
+            }
         };
         tunnels.iter().map(must_close).collect()
     }
@@ -74,7 +79,13 @@ mod tests {
     fn check(host: u8, transport: u8, nominates: bool) -> IceCheck {
         let mut request = [&[0; 20][..], &[0, 6, 0, 4], &[transport; 4]].concat();
         request.extend([0, 0x25, 0, 0].iter().filter(|_| nominates));
-        IceCheck { flow: Flow::new((address(host), 5_000).into(), ([192, 0, 2, 1], 40_000).into()), request }
+        IceCheck {
+            flow: Flow::new(
+                (address(host), 5_000).into(),
+                ([192, 0, 2, 1], 40_000).into(),
+            ),
+            request,
+        }
     }
 
     /// Returns the verdicts on tunnels from three addresses, on a new one from a fourth, and on a former process's.
@@ -83,18 +94,39 @@ mod tests {
             client: host.map(address),
             age: Duration::from_secs(seconds),
         };
-        let tunnels = [(Some(1), 60), (Some(2), 60), (Some(3), 60), (Some(4), 5), (None, 0)].map(tunnel);
+        let tunnels = [
+            (Some(1), 60),
+            (Some(2), 60),
+            (Some(3), 60),
+            (Some(4), 5),
+            (None, 0),
+        ]
+        .map(tunnel);
         CallClients::of(checks.iter()).must_reconnect(&tunnels)
     }
 
     #[test]
     fn only_participants_whose_media_may_not_follow_reconnect() {
         let (chromium, spare_path) = (check(1, 1, true), check(9, 1, false));
-        assert_eq!(verdicts(&[chromium.clone(), spare_path]), [false, false, false, true, false]);
-        assert_eq!(verdicts(&[check(4, 4, true)]), [false; 5], "a new call whose check is known");
+        assert_eq!(
+            verdicts(&[chromium.clone(), spare_path]),
+            [false, false, false, true, false]
+        );
+        assert_eq!(
+            verdicts(&[check(4, 4, true)]),
+            [false; 5],
+            "a new call whose check is known"
+        );
         let elsewhere = [1, 2, 3, 9].map(|host| check(host, host, true));
-        assert_eq!(verdicts(&elsewhere), [false; 5], "a new call from its client's other address");
-        assert_eq!(verdicts(&[chromium.clone(), check(2, 2, false)]), [false, true, false, true, true]);
+        assert_eq!(
+            verdicts(&elsewhere),
+            [false; 5],
+            "a new call from its client's other address"
+        );
+        assert_eq!(
+            verdicts(&[chromium.clone(), check(2, 2, false)]),
+            [false, true, false, true, true]
+        );
         assert_eq!(
             verdicts(&[chromium.clone(), check(1, 2, false)]),
             [true, false, false, true, true],

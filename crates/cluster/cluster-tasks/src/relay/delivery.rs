@@ -69,19 +69,25 @@ impl Sender {
         if header.data_bytes <= 1 {
             return None;
         }
-        let repeated =
-            self.segment.replace((header.sequence, now)).filter(|(last, _)| *last == header.sequence);
+        let repeated = self
+            .segment
+            .replace((header.sequence, now))
+            .filter(|(last, _)| *last == header.sequence);
         self.repeats = self.repeats.filter(|_| repeated.is_some());
         repeated.map(|(_, sent_at)| sent_at)
     }
 
     fn count_repeat(&mut self, now: BootTime, steady_since: BootTime) {
-        let (count, since) = self.repeats.filter(|(_, since)| *since >= steady_since).unwrap_or((0, now));
+        let (count, since) = self
+            .repeats
+            .filter(|(_, since)| *since >= steady_since)
+            .unwrap_or((0, now));
         self.repeats = Some((count + 1, since));
     }
 
     fn has_acknowledged(&self, sequence: u32) -> bool {
-        self.acknowledged.is_some_and(|known| known.wrapping_sub(sequence).cast_signed() > 0)
+        self.acknowledged
+            .is_some_and(|known| known.wrapping_sub(sequence).cast_signed() > 0)
     }
 
     /// If this end repeats a segment in vain, returns since when, and whether `receiver` has acknowledged it.
@@ -108,7 +114,9 @@ impl FlowDelivery {
         now: BootTime,
     ) -> bool {
         path.unsent_since = None;
-        let Some(sent_before) = self.socket.record(header, now) else { return false };
+        let Some(sent_before) = self.socket.record(header, now) else {
+            return false;
+        };
         // No probe has followed the original.
         let is_heard = self.socket.repeats.is_none() || self.client.sent_at >= Some(sent_before);
         if is_heard && !self.client.is_full {
@@ -117,7 +125,12 @@ impl FlowDelivery {
         path.allows_probe(now)
     }
 
-    pub(super) fn record_request(&mut self, header: &TcpHeader, path: &mut PathDelivery, now: BootTime) {
+    pub(super) fn record_request(
+        &mut self,
+        header: &TcpHeader,
+        path: &mut PathDelivery,
+        now: BootTime,
+    ) {
         let before = self.client.acknowledged;
         if self.client.record(header, now).is_some() && !self.socket.is_full {
             path.repeated_at = Some(now);
@@ -127,7 +140,10 @@ impl FlowDelivery {
         if has_new_data {
             self.client.repeats = None;
         }
-        let was_asked = self.socket.sent_at.is_some_and(|at| now.since(at) < ANSWER_TIME);
+        let was_asked = self
+            .socket
+            .sent_at
+            .is_some_and(|at| now.since(at) < ANSWER_TIME);
         path.heard_at = Some(now);
         if has_new_data || (was_asked && header.data_bytes == 0) {
             path.record_answer(now, has_new_data);
@@ -136,15 +152,28 @@ impl FlowDelivery {
 
     /// If the connection is stuck, returns since when, and the end at which its packets are lost.
     pub(super) fn stall(&self) -> Option<(BootTime, RelayEnd)> {
-        let end = |is_keeper| if is_keeper { RelayEnd::Keeper } else { RelayEnd::Owner };
-        let replies = self.socket.stall(&self.client).map(|(since, has_arrived)| (since, end(has_arrived)));
+        let end = |is_keeper| {
+            if is_keeper {
+                RelayEnd::Keeper
+            } else {
+                RelayEnd::Owner
+            }
+        };
+        let replies = self
+            .socket
+            .stall(&self.client)
+            .map(|(since, has_arrived)| (since, end(has_arrived)));
         replies.or_else(|| {
-            self.client.stall(&self.socket).map(|(since, has_arrived)| (since, end(!has_arrived)))
+            self.client
+                .stall(&self.socket)
+                .map(|(since, has_arrived)| (since, end(!has_arrived)))
         })
     }
 
     pub(super) fn was_heard_lately(&self, now: BootTime) -> bool {
-        self.client.sent_at.is_some_and(|at| now.since(at) < HEARD_LATELY)
+        self.client
+            .sent_at
+            .is_some_and(|at| now.since(at) < HEARD_LATELY)
     }
 }
 
@@ -183,9 +212,17 @@ pub(super) struct PathDelivery {
 impl PathDelivery {
     /// Starts again, because another host relays now.
     pub(super) fn record_move(&mut self, now: BootTime) {
-        let has_stopped_with_move = self.heard_at.is_some_and(|at| now.since(at) < EVIDENCE_TIME);
+        let has_stopped_with_move = self
+            .heard_at
+            .is_some_and(|at| now.since(at) < EVIDENCE_TIME);
         let heard_at = self.heard_at;
-        *self = Self { moved_at: now, steady_since: now, has_stopped_with_move, heard_at, ..Self::default() };
+        *self = Self {
+            moved_at: now,
+            steady_since: now,
+            has_stopped_with_move,
+            heard_at,
+            ..Self::default()
+        };
     }
 
     /// Discards the signs of a fault, because the link explains them.
@@ -195,7 +232,11 @@ impl PathDelivery {
 
     fn allows_probe(&mut self, now: BootTime) -> bool {
         let (began, count) = self.repeat_round;
-        self.repeat_round = if now.since(began) < REPEAT_ROUND { (began, count + 1) } else { (now, 1) };
+        self.repeat_round = if now.since(began) < REPEAT_ROUND {
+            (began, count + 1)
+        } else {
+            (now, 1)
+        };
         self.repeat_round.1 <= SAMPLE
     }
 
@@ -214,7 +255,8 @@ impl PathDelivery {
 
     /// Returns whether a stuck connection blames a host. One that stalls alone, long after the move, may have a bad line.
     pub(super) fn record_stall(&mut self, since: BootTime, end: RelayEnd, is_shared: bool) -> bool {
-        let is_blamed = end == RelayEnd::Keeper || since < self.moved_at + VERDICT_AFTER || is_shared;
+        let is_blamed =
+            end == RelayEnd::Keeper || since < self.moved_at + VERDICT_AFTER || is_shared;
         self.fault = Some(end).filter(|_| is_blamed).or(self.fault);
         is_blamed
     }
@@ -231,10 +273,14 @@ impl PathDelivery {
     /// Returns the number of connections to probe now. One is enough as long as it answers.
     pub(super) fn probes_due(&self, now: BootTime) -> usize {
         if now < self.moved_at + LATE_ANSWERS
-            || self.probed_at.is_some_and(|at| now.since(at) < PROBE_INTERVAL)
+            || self
+                .probed_at
+                .is_some_and(|at| now.since(at) < PROBE_INTERVAL)
         {
             0
-        } else if self.answered_at <= self.repeated_at || self.silence(now) >= PROBE_AFTER + PROBE_INTERVAL {
+        } else if self.answered_at <= self.repeated_at
+            || self.silence(now) >= PROBE_AFTER + PROBE_INTERVAL
+        {
             SAMPLE
         } else {
             usize::from(self.silence(now) >= PROBE_AFTER)
@@ -249,11 +295,17 @@ impl PathDelivery {
     ) -> Option<Verdict> {
         let silence = self.silence(now);
         if silence < VERDICT_AFTER {
-            let has_lasted = self.delivered_at.is_some_and(|at| self.answered_at >= Some(at + PROOF_TIME));
-            let is_new = has_lasted && self.fault.is_none() && !std::mem::replace(&mut self.is_proven, true);
+            let has_lasted = self
+                .delivered_at
+                .is_some_and(|at| self.answered_at >= Some(at + PROOF_TIME));
+            let is_new =
+                has_lasted && self.fault.is_none() && !std::mem::replace(&mut self.is_proven, true);
             return is_new.then_some(Verdict::Proven);
         }
-        let fault = if self.unsent_since.is_some_and(|since| now.since(since) >= EVIDENCE_TIME) {
+        let fault = if self
+            .unsent_since
+            .is_some_and(|since| now.since(since) >= EVIDENCE_TIME)
+        {
             Some(RelayEnd::Keeper)
         } else if self.has_stopped_with_move {
             Some(RelayEnd::Owner)

@@ -36,7 +36,12 @@ pub trait RelayKernel: Send + Sync {
     /// Sends a reply to its client. Returns false if a firewall rule forbids it.
     fn transmit(&self, flow: Flow, packet: &[u8]) -> bool;
     /// Makes clients notice that their connections are gone. It sends only while `may` holds.
-    fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>);
+    fn reset(
+        &self,
+        address: IpAddr,
+        clients: Vec<ConnectionTuple>,
+        may: Box<dyn Fn() -> bool + Send>,
+    );
     /// Sends connectivity checks to their instances, as if their clients had sent them to this host.
     fn repeat(&self, checks: Vec<IceCheck>);
 }
@@ -58,29 +63,45 @@ struct Link {
 
 impl Link {
     fn has(&self, flow: Flow) -> bool {
-        self.flows.get(&flow.address).is_some_and(|tuples| tuples.contains(&flow.tuple))
+        self.flows
+            .get(&flow.address)
+            .is_some_and(|tuples| tuples.contains(&flow.tuple))
             && self.grants.allow_flow(self.keeper, flow)
     }
 
     fn granted_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.flows.keys().copied().filter(|address| self.grants.allow_address(self.keeper, *address))
+        self.flows
+            .keys()
+            .copied()
+            .filter(|address| self.grants.allow_address(self.keeper, *address))
     }
 
     fn granted_flows(&self) -> impl Iterator<Item = Flow> {
         let lists = self.flows.iter();
-        let listed =
-            lists.flat_map(|(&address, tuples)| tuples.iter().map(move |&tuple| Flow { address, tuple }));
+        let listed = lists.flat_map(|(&address, tuples)| {
+            tuples.iter().map(move |&tuple| Flow { address, tuple })
+        });
         listed.filter(|flow| self.grants.allow_flow(self.keeper, *flow))
     }
 
     /// Tells the keeper if the status has changed.
     fn update_status(&mut self, roles: &AddressRoles) {
-        let Some(confirmed) = self.version.filter(|_| roles.are_known()) else { return };
-        let held = self.granted_addresses().filter(|address| roles.holds(*address)).collect();
+        let Some(confirmed) = self.version.filter(|_| roles.are_known()) else {
+            return;
+        };
+        let held = self
+            .granted_addresses()
+            .filter(|address| roles.holds(*address))
+            .collect();
         let is_retiring = roles.is_retiring() || roles.is_outdated(self.began);
-        let status = Some(ForwarderStatus { confirmed, held, is_retiring });
+        let status = Some(ForwarderStatus {
+            confirmed,
+            held,
+            is_retiring,
+        });
         if self.sent != status {
-            self.outbox.write(|message| message.status.clone_from(&status));
+            self.outbox
+                .write(|message| message.status.clone_from(&status));
             self.sent = status;
         }
     }
@@ -138,10 +159,16 @@ impl Forwarder {
     }
 
     pub(super) fn has_outdated_links(&self) -> bool {
-        self.links.values().any(|link| link.closed_until.is_none() && self.roles.is_outdated(link.began))
+        self.links
+            .values()
+            .any(|link| link.closed_until.is_none() && self.roles.is_outdated(link.began))
     }
 
-    pub(super) fn connect(&mut self, keeper: NodeId, began: Option<BootTime>) -> (u64, Arc<Outbox>) {
+    pub(super) fn connect(
+        &mut self,
+        keeper: NodeId,
+        began: Option<BootTime>,
+    ) -> (u64, Arc<Outbox>) {
         let (grants, outbox) = (self.roles.grants(), Arc::<Outbox>::default());
         let link = Link {
             keeper,
@@ -187,13 +214,25 @@ impl Forwarder {
     /// Applies changed grants to all links. A connection without a grant is reset.
     fn follow_grants(&mut self, now: BootTime) -> io::Result<()> {
         let grants = self.roles.grants();
-        if self.links.values().all(|link| Arc::ptr_eq(&link.grants, &grants)) {
+        if self
+            .links
+            .values()
+            .all(|link| Arc::ptr_eq(&link.grants, &grants))
+        {
             return Ok(());
         }
         let before: BTreeSet<_> = self.links.values().flat_map(Link::granted_flows).collect();
-        self.links.values_mut().for_each(|link| link.grants = Arc::clone(&grants));
-        let is_gained = |flow: &Flow| self.prepared.contains(&flow.address) && !before.contains(flow);
-        let gained: Vec<_> = self.links.values().flat_map(Link::granted_flows).filter(is_gained).collect();
+        self.links
+            .values_mut()
+            .for_each(|link| link.grants = Arc::clone(&grants));
+        let is_gained =
+            |flow: &Flow| self.prepared.contains(&flow.address) && !before.contains(flow);
+        let gained: Vec<_> = self
+            .links
+            .values()
+            .flat_map(Link::granted_flows)
+            .filter(is_gained)
+            .collect();
         let lost = self.orphan(before.into_iter(), now);
         self.kernel.divert(&lost, false)?;
         self.kernel.divert(&gained, true)
@@ -207,11 +246,17 @@ impl Forwarder {
         if self.awaits_calls() && self.roles.may_send(flow.address) {
             self.repeat_checks(flow.address, now);
         }
-        if let Some(link) =
-            self.links.values_mut().rfind(|link| link.closed_until.is_none() && link.has(flow))
+        if let Some(link) = self
+            .links
+            .values_mut()
+            .rfind(|link| link.closed_until.is_none() && link.has(flow))
         {
             // The first packet shows a new owner sooner than the next tick.
-            if link.sent.as_ref().is_none_or(|status| !status.held.contains(&flow.address)) {
+            if link
+                .sent
+                .as_ref()
+                .is_none_or(|status| !status.held.contains(&flow.address))
+            {
                 link.update_status(&self.roles);
             }
             link.outbox.push(flow, packet.to_vec());
@@ -219,13 +264,22 @@ impl Forwarder {
     }
 
     /// Takes a keeper's message. After an error the link must close.
-    pub(super) fn receive(&mut self, id: u64, message: RelayMessage, now: BootTime) -> io::Result<()> {
+    pub(super) fn receive(
+        &mut self,
+        id: u64,
+        message: RelayMessage,
+        now: BootTime,
+    ) -> io::Result<()> {
         self.follow_grants(now)?;
         self.apply(id, &message.changes, now)?;
         self.prepare_addresses()?;
-        let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
+        let Some(link) = self.links.get_mut(&id) else {
+            return Ok(());
+        };
         for check in message.ice_checks {
-            if self.roles.is_known(check.flow.address) && link.grants.allow_check(link.keeper, &check) {
+            if self.roles.is_known(check.flow.address)
+                && link.grants.allow_check(link.keeper, &check)
+            {
                 self.inherited_checks.insert(check, now);
             }
         }
@@ -233,7 +287,9 @@ impl Forwarder {
         for packet in &message.packets {
             let flow = TcpHeader::parse(packet).map(|header| header.as_reply());
             // The lease is checked for each packet, as for each write of the proxy.
-            if let Some(flow) = flow.filter(|flow| link.has(*flow) && self.roles.may_send(flow.address)) {
+            if let Some(flow) =
+                flow.filter(|flow| link.has(*flow) && self.roles.may_send(flow.address))
+            {
                 self.replies.record(self.kernel.transmit(flow, packet));
             }
         }
@@ -242,11 +298,15 @@ impl Forwarder {
     }
 
     fn apply(&mut self, id: u64, changes: &[(Flow, FlowChange)], now: BootTime) -> io::Result<()> {
-        let Some(link) = self.links.get_mut(&id).filter(|_| !changes.is_empty()) else { return Ok(()) };
+        let Some(link) = self.links.get_mut(&id).filter(|_| !changes.is_empty()) else {
+            return Ok(());
+        };
         let mut touched = Vec::new();
         for (flow, change) in changes {
             if flow.address.is_ipv4() != flow.tuple.client.is_ipv4() {
-                return Err(io::Error::other("a connection has addresses of two families"));
+                return Err(io::Error::other(
+                    "a connection has addresses of two families",
+                ));
             }
             let tuples = link.flows.entry(flow.address).or_default();
             match change {
@@ -263,9 +323,12 @@ impl Forwarder {
             touched.extend(Some(*flow).filter(|flow| self.prepared.contains(&flow.address)));
         }
         if link.flows.values().map(BTreeSet::len).sum::<usize>() > FLOWS_MAX {
-            return Err(io::Error::other(format!("a node lists more than {FLOWS_MAX} connections")));
+            return Err(io::Error::other(format!(
+                "a node lists more than {FLOWS_MAX} connections"
+            )));
         }
-        let (listed, unlisted): (Vec<_>, Vec<_>) = touched.into_iter().partition(|flow| self.diverts(*flow));
+        let (listed, unlisted): (Vec<_>, Vec<_>) =
+            touched.into_iter().partition(|flow| self.diverts(*flow));
         self.kernel.divert(&listed, true)?;
         self.kernel.divert(&unlisted, false)
     }
@@ -273,11 +336,15 @@ impl Forwarder {
     /// Begins to divert each listed address for which this node is a candidate. A starting node learns that late.
     fn prepare_addresses(&mut self) -> io::Result<()> {
         let listed = self.links.values().flat_map(Link::granted_addresses);
-        let is_due = |address: &IpAddr| !self.prepared.contains(address) && self.roles.is_known(*address);
+        let is_due =
+            |address: &IpAddr| !self.prepared.contains(address) && self.roles.is_known(*address);
         for address in listed.filter(is_due).collect::<BTreeSet<_>>() {
             self.kernel.prepare(address)?;
-            let flows =
-                self.links.values().flat_map(Link::granted_flows).filter(|flow| flow.address == address);
+            let flows = self
+                .links
+                .values()
+                .flat_map(Link::granted_flows)
+                .filter(|flow| flow.address == address);
             self.kernel.divert(&flows.collect::<Vec<_>>(), true)?;
             self.prepared.insert(address);
         }
@@ -287,28 +354,51 @@ impl Forwarder {
     /// Updates the keepers, and resets the clients of lost connections at the addresses that this node holds.
     pub(super) fn tick(&mut self, now: BootTime) {
         let is_over = |link: &Link| link.closed_until.is_some_and(|until| now >= until);
-        for id in self.links.iter().filter(|(_, link)| is_over(link)).map(|(id, _)| *id).collect::<Vec<_>>() {
+        for id in self
+            .links
+            .iter()
+            .filter(|(_, link)| is_over(link))
+            .map(|(id, _)| *id)
+            .collect::<Vec<_>>()
+        {
             self.remove(id, now);
         }
         // After an error, the next message of a link repeats this, and closes the link.
-        if self.follow_grants(now).and_then(|()| self.prepare_addresses()).is_ok() {
-            self.links.values_mut().for_each(|link| link.update_status(&self.roles));
+        if self
+            .follow_grants(now)
+            .and_then(|()| self.prepare_addresses())
+            .is_ok()
+        {
+            self.links
+                .values_mut()
+                .for_each(|link| link.update_status(&self.roles));
         }
         self.inherited_checks.expire(now);
-        let held = self.inherited_checks.addresses().filter(|address| self.roles.holds(*address));
+        let held = self
+            .inherited_checks
+            .addresses()
+            .filter(|address| self.roles.holds(*address));
         for address in held.collect::<Vec<_>>() {
             self.repeat_checks(address, now);
         }
         let mut due: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
         self.orphans.retain(|flow, lost_at| {
-            let clients =
-                due.entry(flow.address).or_insert_with(|| self.roles.holds(flow.address).then(Vec::new));
-            clients.as_mut().map(|clients| clients.push(flow.tuple)).is_none()
+            let clients = due
+                .entry(flow.address)
+                .or_insert_with(|| self.roles.holds(flow.address).then(Vec::new));
+            clients
+                .as_mut()
+                .map(|clients| clients.push(flow.tuple))
+                .is_none()
                 && now.since(*lost_at) < ORPHAN_TIME
         });
-        for (address, clients) in due.into_iter().filter_map(|(address, clients)| Some((address, clients?))) {
+        for (address, clients) in due
+            .into_iter()
+            .filter_map(|(address, clients)| Some((address, clients?)))
+        {
             let roles = self.roles.clone();
-            self.kernel.reset(address, clients, Box::new(move || roles.holds(address)));
+            self.kernel
+                .reset(address, clients, Box::new(move || roles.holds(address)));
         }
     }
 
@@ -331,17 +421,20 @@ impl Forwarder {
         }
         let is_blocked = [self.requests.review(now), self.replies.review(now)].contains(&true);
         for link in self.links.values().filter(|_| is_blocked) {
-            link.outbox.write(|message| message.delivers.extend([(RelayEnd::Owner, false)]));
+            link.outbox
+                .write(|message| message.delivers.extend([(RelayEnd::Owner, false)]));
         }
         is_blocked
     }
 
     /// Restores the rules that another program has removed.
     pub(super) fn repair(&self) {
-        let of_each_family =
-            [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| self.prepared.iter().find(|address| is(address)));
-        for error in
-            of_each_family.into_iter().flatten().filter_map(|address| self.kernel.prepare(*address).err())
+        let of_each_family = [IpAddr::is_ipv4, IpAddr::is_ipv6]
+            .map(|is| self.prepared.iter().find(|address| is(address)));
+        for error in of_each_family
+            .into_iter()
+            .flatten()
+            .filter_map(|address| self.kernel.prepare(*address).err())
         {
             tracing::debug!(%error, "restoring the relay's rules failed");
         }

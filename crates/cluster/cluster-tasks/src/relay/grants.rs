@@ -26,18 +26,34 @@ impl Grants {
         let grant = |ip: &FloatingIpSpec| AddressGrant {
             candidates: spec.candidates(ip).map(|node| node.id).collect(),
             ports: ip.ports.clone(),
-            media_ports: spec.media_routes(ip.address).into_iter().map(|route| route.ports).collect(),
+            media_ports: spec
+                .media_routes(ip.address)
+                .into_iter()
+                .map(|route| route.ports)
+                .collect(),
         };
-        Self(spec.floating_ips.iter().filter(|ip| can_keep(ip)).map(|ip| (ip.address, grant(ip))).collect())
+        Self(
+            spec.floating_ips
+                .iter()
+                .filter(|ip| can_keep(ip))
+                .map(|ip| (ip.address, grant(ip)))
+                .collect(),
+        )
     }
 
     pub(super) fn candidates(&self, address: IpAddr) -> impl Iterator<Item = NodeId> {
-        self.0.get(&address).into_iter().flat_map(|grant| &grant.candidates).copied()
+        self.0
+            .get(&address)
+            .into_iter()
+            .flat_map(|grant| &grant.candidates)
+            .copied()
     }
 
     /// Whether a node is a candidate of any address.
     pub(super) fn allow_link(&self, node: NodeId) -> bool {
-        self.0.values().any(|grant| grant.candidates.contains(&node))
+        self.0
+            .values()
+            .any(|grant| grant.candidates.contains(&node))
     }
 
     pub(super) fn allow_address(&self, node: NodeId, address: IpAddr) -> bool {
@@ -45,27 +61,46 @@ impl Grants {
     }
 
     pub(super) fn allow_flow(&self, node: NodeId, flow: Flow) -> bool {
-        self.of_candidate(node, flow.address).is_some_and(|grant| grant.ports.contains(&flow.tuple.port))
+        self.of_candidate(node, flow.address)
+            .is_some_and(|grant| grant.ports.contains(&flow.tuple.port))
     }
 
     pub(super) fn allow_check(&self, node: NodeId, check: &IceCheck) -> bool {
-        let is_forwarded =
-            |grant: &AddressGrant| grant.media_ports.iter().any(|it| it.contains(check.flow.tuple.port));
-        check.is_valid() && self.of_candidate(node, check.flow.address).is_some_and(is_forwarded)
+        let is_forwarded = |grant: &AddressGrant| {
+            grant
+                .media_ports
+                .iter()
+                .any(|it| it.contains(check.flow.tuple.port))
+        };
+        check.is_valid()
+            && self
+                .of_candidate(node, check.flow.address)
+                .is_some_and(is_forwarded)
     }
 
     /// Removes the claims and packets of a forwarder for addresses that it cannot own. Replies would follow them.
     pub(super) fn restrict_forwarder(&self, node: NodeId, message: &mut RelayMessage) {
         if let Some(status) = &mut message.status {
-            status.held.retain(|address| self.allow_address(node, *address));
+            status
+                .held
+                .retain(|address| self.allow_address(node, *address));
         }
-        if !self.0.values().all(|grant| grant.candidates.contains(&node)) {
-            let is_allowed = |header: TcpHeader| self.allow_address(node, header.as_request().address);
-            message.packets.retain(|packet| TcpHeader::parse(packet).is_some_and(is_allowed));
+        if !self
+            .0
+            .values()
+            .all(|grant| grant.candidates.contains(&node))
+        {
+            let is_allowed =
+                |header: TcpHeader| self.allow_address(node, header.as_request().address);
+            message
+                .packets
+                .retain(|packet| TcpHeader::parse(packet).is_some_and(is_allowed));
         }
     }
 
     fn of_candidate(&self, node: NodeId, address: IpAddr) -> Option<&AddressGrant> {
-        self.0.get(&address).filter(|grant| grant.candidates.contains(&node))
+        self.0
+            .get(&address)
+            .filter(|grant| grant.candidates.contains(&node))
     }
 }

@@ -19,8 +19,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_controller::keeps_connections;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId, Reason, State,
-    Step,
+    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId,
+    Reason, State, Step,
 };
 
 /// Interval at which new connections are bound. A provider's switch resets those that are newer.
@@ -81,7 +81,9 @@ impl Relay {
     ) {
         let mut handovers = self.0.handovers.lock();
         handovers.retain(|ip, handover| {
-            let Some(operation) = handover.operation else { return true };
+            let Some(operation) = handover.operation else {
+                return true;
+            };
             let is_routed_here = handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
             let next = next_owner(state, ip, operation, is_routed_here);
             // The address may return to this node while the provider still works on the move away.
@@ -101,7 +103,8 @@ impl Relay {
                     Ordering::Equal => is_planned,
                     // After a reload or a restart, this process accepts clients until the provider has changed the route.
                     Ordering::Less => {
-                        ip.provider.is_routed() && (is_planned || operation.reason == Reason::OwnerStopped)
+                        ip.provider.is_routed()
+                            && (is_planned || operation.reason == Reason::OwnerStopped)
                     }
                     Ordering::Greater => false,
                 })
@@ -123,7 +126,10 @@ impl Relay {
 
     /// Ends the handovers of a reload. Sockets that are bound already keep using the relay.
     pub fn cancel_handovers(&self) {
-        self.0.handovers.lock().retain(|_, handover| handover.operation.is_some());
+        self.0
+            .handovers
+            .lock()
+            .retain(|_, handover| handover.operation.is_some());
     }
 
     fn start<M: NodeRuntime>(
@@ -132,16 +138,27 @@ impl Relay {
         targets: Vec<NodeId>,
         operation: Option<OperationId>,
     ) -> Handover {
-        let sweep =
-            Sweep { ip: ip.name.clone(), address: ip.address, is_routed: ip.provider.is_routed(), targets };
+        let sweep = Sweep {
+            ip: ip.name.clone(),
+            address: ip.address,
+            is_routed: ip.provider.is_routed(),
+            targets,
+        };
         let ((ready, readiness), stop) = (watch::channel(None), CancellationToken::new());
         let (relay, own) = (self.clone(), sweep.clone());
-        drop(M::spawn(stop.clone().run_until_cancelled_owned(async move {
-            let Err(error) = relay.keep_binding::<M>(&own, &ready).await;
-            warn_not_kept(&own.ip, &error);
-            ready.send_replace(Some(Err(error)));
-        })));
-        Handover { operation, sweep, readiness, _stop: stop.drop_guard() }
+        drop(M::spawn(stop.clone().run_until_cancelled_owned(
+            async move {
+                let Err(error) = relay.keep_binding::<M>(&own, &ready).await;
+                warn_not_kept(&own.ip, &error);
+                ready.send_replace(Some(Err(error)));
+            },
+        )));
+        Handover {
+            operation,
+            sweep,
+            readiness,
+            _stop: stop.drop_guard(),
+        }
     }
 
     async fn keep_binding<M: NodeRuntime>(
@@ -159,7 +176,10 @@ impl Relay {
             loop {
                 M::sleep(interval).await;
                 let sockets = self.0.sockets.unbound(&sweep.ip);
-                self.0.keeper.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
+                self.0
+                    .keeper
+                    .lock()
+                    .list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
             }
         };
         tokio::select! {
@@ -167,15 +187,24 @@ impl Relay {
             bound = self.bind::<M>(sweep, sockets, &sweep.targets) => bound?,
             never = list_newer => never,
         };
-        self.0.keeper.lock().probe_before_move(sweep.address, M::boot_now());
+        self.0
+            .keeper
+            .lock()
+            .probe_before_move(sweep.address, M::boot_now());
         ready.send_replace(Some(Ok(())));
         self.0.forwarder.lock().own_checks.expire(M::boot_now());
         let mut cursor = 0;
         loop {
-            let checks = self.0.forwarder.lock().own_checks.since(sweep.address, &mut cursor);
+            let checks = self
+                .0
+                .forwarder
+                .lock()
+                .own_checks
+                .since(sweep.address, &mut cursor);
             self.0.keeper.lock().send_ice_checks(&checks);
             M::sleep(SWEEP_INTERVAL).await;
-            self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[]).await?;
+            self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[])
+                .await?;
         }
     }
 
@@ -187,23 +216,41 @@ impl Relay {
         sockets: Vec<Arc<dyn KeptSocket>>,
         targets: &[NodeId],
     ) -> Result<u64, HandoverError> {
-        let version = self.0.keeper.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
+        let version =
+            self.0
+                .keeper
+                .lock()
+                .list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
         self.0.busy.notify_one();
         self.confirmed::<M>(version, targets).await?;
-        let bound = sockets.iter().try_for_each(|socket| self.0.keeper.lock().bind(socket.flow()));
-        bound.map(|()| version).map_err(|error| HandoverError::Local(error.to_string()))
+        let bound = sockets
+            .iter()
+            .try_for_each(|socket| self.0.keeper.lock().bind(socket.flow()));
+        bound
+            .map(|()| version)
+            .map_err(|error| HandoverError::Local(error.to_string()))
     }
 
     /// Waits until this host and `targets` divert the connections of this version.
-    async fn confirmed<M: NodeRuntime>(&self, version: u64, targets: &[NodeId]) -> Result<(), HandoverError> {
+    async fn confirmed<M: NodeRuntime>(
+        &self,
+        version: u64,
+        targets: &[NodeId],
+    ) -> Result<(), HandoverError> {
         let mut changes = self.0.links_changed.subscribe();
         let deadline = M::boot_now() + self.timeout();
         for peer in std::iter::once(Peer::Local).chain(targets.iter().copied().map(Peer::Node)) {
             while !self.0.keeper.lock().is_confirmed(peer, version) {
                 let is_refused = self.0.refusals.lock().contains(&peer);
-                if is_refused || M::timeout(deadline.since(M::boot_now()), changes.changed()).await.is_err() {
+                if is_refused
+                    || M::timeout(deadline.since(M::boot_now()), changes.changed())
+                        .await
+                        .is_err()
+                {
                     return Err(match peer {
-                        Peer::Local => HandoverError::Local("it diverts no packets; see its log".to_owned()),
+                        Peer::Local => {
+                            HandoverError::Local("it diverts no packets; see its log".to_owned())
+                        }
                         Peer::Node(node) => HandoverError::Refused(node),
                     });
                 }
@@ -214,7 +261,12 @@ impl Relay {
 
     /// Waits until the connections of an address are bound. Returns `None` if it has no handover.
     pub fn prepared(&self, ip: &FloatingIpName) -> impl Future<Output = Readiness> + Send + use<> {
-        let readiness = self.0.handovers.lock().get(ip).map(|handover| handover.readiness.clone());
+        let readiness = self
+            .0
+            .handovers
+            .lock()
+            .get(ip)
+            .map(|handover| handover.readiness.clone());
         async move { readiness?.wait_for(Option::is_some).await.ok()?.clone() }
     }
 
@@ -224,7 +276,12 @@ impl Relay {
         ip: &FloatingIpName,
         timeout: Duration,
     ) -> impl Future<Output = bool> + Send + use<M> {
-        let handover = self.0.handovers.lock().remove(ip).filter(|it| *it.readiness.borrow() == Some(Ok(())));
+        let handover = self
+            .0
+            .handovers
+            .lock()
+            .remove(ip)
+            .filter(|it| *it.readiness.borrow() == Some(Ok(())));
         let (relay, sweep) = (self.clone(), handover.map(|handover| handover.sweep));
         async move {
             let Some(sweep) = sweep else { return false };
@@ -237,7 +294,9 @@ impl Relay {
                 }
                 relay.confirmed::<M>(version, &sweep.targets).await
             };
-            let ended = M::timeout(timeout, finish).await.unwrap_or(Err(HandoverError::TimedOut));
+            let ended = M::timeout(timeout, finish)
+                .await
+                .unwrap_or(Err(HandoverError::TimedOut));
             match ended {
                 Ok(()) => {
                     tracing::info!(ip = %sweep.ip, connections = relay.carried(), "connections are kept");
@@ -259,7 +318,9 @@ impl Relay {
             return Err(HandoverError::Refused(*node));
         }
         loop {
-            let version = self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[]).await?;
+            let version = self
+                .bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[])
+                .await?;
             if self.0.sockets.detach(&sweep.ip) {
                 return Ok(version);
             }
@@ -269,7 +330,11 @@ impl Relay {
 }
 
 /// Returns the move of an address whose packets still go to its former owner.
-fn move_to_prepare<'a>(state: &'a State, ip: &FloatingIpSpec, arrivals: &Arrivals) -> Option<&'a Operation> {
+fn move_to_prepare<'a>(
+    state: &'a State,
+    ip: &FloatingIpSpec,
+    arrivals: &Arrivals,
+) -> Option<&'a Operation> {
     let running = state.floating_ips.get(&ip.name)?.operation.as_ref();
     if let Some(draining) = running.filter(|operation| operation.current() == Some(Step::Drain)) {
         return Some(draining);
@@ -290,7 +355,11 @@ fn next_owner(
     let entry = state.floating_ips.get(ip)?;
     match &entry.operation {
         Some(running) if running.id == operation => Some(running.target),
-        _ => entry.owner.as_ref().map(|owner| owner.node).filter(|_| is_routed_here),
+        _ => entry
+            .owner
+            .as_ref()
+            .map(|owner| owner.node)
+            .filter(|_| is_routed_here),
     }
 }
 

@@ -35,32 +35,56 @@ impl IceChecks {
     }
 
     pub(super) fn expire(&mut self, now: BootTime) {
-        while let Some(oldest) = self.by_number.first_entry().filter(|it| now.since(it.get().0) > LIFETIME) {
+        while let Some(oldest) = self
+            .by_number
+            .first_entry()
+            .filter(|it| now.since(it.get().0) > LIFETIME)
+        {
             let flow = oldest.remove().1.flow;
             self.numbers.entry(flow.address).or_default().remove(&flow);
         }
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.numbers.iter().filter(|(_, flows)| !flows.is_empty()).map(|(address, _)| *address)
+        self.numbers
+            .iter()
+            .filter(|(_, flows)| !flows.is_empty())
+            .map(|(address, _)| *address)
     }
 
     /// Returns the checks to an address from `cursor` on, and advances it.
     pub(super) fn since(&self, address: IpAddr, cursor: &mut u64) -> Vec<IceCheck> {
-        let newer = self.by_number.range(std::mem::replace(cursor, self.next_number)..);
-        newer.map(|(_, (_, check))| check).filter(|check| check.flow.address == address).cloned().collect()
+        let newer = self
+            .by_number
+            .range(std::mem::replace(cursor, self.next_number)..);
+        newer
+            .map(|(_, (_, check))| check)
+            .filter(|check| check.flow.address == address)
+            .cloned()
+            .collect()
     }
 
     /// Returns the checks that have arrived since this time.
     pub(super) fn newer_than(&self, time: BootTime) -> impl Iterator<Item = &IceCheck> {
-        self.by_number.values().filter(move |(at, _)| *at >= time).map(|(_, check)| check)
+        self.by_number
+            .values()
+            .filter(move |(at, _)| *at >= time)
+            .map(|(_, check)| check)
     }
 
     /// Removes the checks to an address.
     pub(super) fn take(&mut self, address: IpAddr) -> Vec<IceCheck> {
-        let mut numbers: Vec<_> = self.numbers.remove(&address).unwrap_or_default().into_values().collect();
+        let mut numbers: Vec<_> = self
+            .numbers
+            .remove(&address)
+            .unwrap_or_default()
+            .into_values()
+            .collect();
         numbers.sort_unstable();
-        numbers.iter().filter_map(|number| Some(self.by_number.remove(number)?.1)).collect()
+        numbers
+            .iter()
+            .filter_map(|number| Some(self.by_number.remove(number)?.1))
+            .collect()
     }
 }
 
@@ -69,8 +93,14 @@ mod tests {
     use super::*;
 
     fn check(port: u16, request: u8) -> IceCheck {
-        let flow = Flow::new(([198, 51, 100, 9], port).into(), ([192, 0, 2, 1], 40_000).into());
-        IceCheck { flow, request: vec![request] }
+        let flow = Flow::new(
+            ([198, 51, 100, 9], port).into(),
+            ([192, 0, 2, 1], 40_000).into(),
+        );
+        IceCheck {
+            flow,
+            request: vec![request],
+        }
     }
 
     #[test]
@@ -81,7 +111,10 @@ mod tests {
         for port in [2, 1, 29_999] {
             checks.insert(check(port, 1), BootTime(LIFETIME));
         }
-        assert_eq!(checks.since(address, &mut cursor), [check(2, 1), check(1, 1)]);
+        assert_eq!(
+            checks.since(address, &mut cursor),
+            [check(2, 1), check(1, 1)]
+        );
         checks.expire(BootTime(2 * LIFETIME));
         assert_eq!(checks.take(address), [check(2, 1), check(1, 1)]);
         assert_eq!(checks.addresses().count(), 0);

@@ -112,7 +112,9 @@ struct Link {
 
 impl Link {
     fn holds(&self, address: IpAddr) -> bool {
-        self.status.as_ref().is_some_and(|status| status.held.contains(&address))
+        self.status
+            .as_ref()
+            .is_some_and(|status| status.held.contains(&address))
     }
 }
 
@@ -151,11 +153,19 @@ struct ReplyPath {
 impl ReplyPath {
     fn is_lost(&self, now: BootTime, timeout: Duration) -> bool {
         now.since(self.alive_at)
-            > if self.state == PathState::Vacant { VACANCY_TIMEOUTS * timeout } else { timeout }
+            > if self.state == PathState::Vacant {
+                VACANCY_TIMEOUTS * timeout
+            } else {
+                timeout
+            }
     }
 
     const fn link(&self) -> Option<u64> {
-        if let PathState::Served(id) = self.state { Some(id) } else { None }
+        if let PathState::Served(id) = self.state {
+            Some(id)
+        } else {
+            None
+        }
     }
 
     fn switch_to(&mut self, id: u64, link: &Link, now: BootTime) {
@@ -186,7 +196,10 @@ impl Keeper {
 
     /// Returns the number of connections that depend on this process.
     pub(super) fn count(&self) -> usize {
-        self.flows.values().filter(|kept| kept.is_bound() && !kept.has_ended()).count()
+        self.flows
+            .values()
+            .filter(|kept| kept.is_bound() && !kept.has_ended())
+            .count()
     }
 
     /// Lists connections at all forwarders. Returns the version that they must confirm before the sockets are bound.
@@ -197,12 +210,20 @@ impl Keeper {
         sockets: &[Arc<dyn KeptSocket>],
         now: BootTime,
     ) -> u64 {
-        let new = || ReplyPath { is_routed, alive_at: now, ..ReplyPath::default() };
+        let new = || ReplyPath {
+            is_routed,
+            alive_at: now,
+            ..ReplyPath::default()
+        };
         self.paths.entry(address).or_insert_with(new).listed_at = now;
         let mut changes = Vec::new();
         for socket in sockets {
             // A concurrent sweep may have listed or bound this socket meanwhile.
-            if let Some(kept) = self.flows.get_mut(&socket.flow()).filter(|kept| kept.socket.is_open()) {
+            if let Some(kept) = self
+                .flows
+                .get_mut(&socket.flow())
+                .filter(|kept| kept.socket.is_open())
+            {
                 kept.active_at = now;
                 continue;
             }
@@ -222,9 +243,14 @@ impl Keeper {
 
     /// Whether a forwarder diverts the connections of this version.
     pub(super) fn is_confirmed(&self, peer: Peer, version: u64) -> bool {
-        let statuses =
-            self.links.values().filter(|link| link.peer == peer).filter_map(|link| link.status.as_ref());
-        statuses.into_iter().any(|status| status.confirmed >= version)
+        let statuses = self
+            .links
+            .values()
+            .filter(|link| link.peer == peer)
+            .filter_map(|link| link.status.as_ref());
+        statuses
+            .into_iter()
+            .any(|status| status.confirmed >= version)
     }
 
     /// Binds the socket of a listed connection.
@@ -246,8 +272,13 @@ impl Keeper {
 
     /// Sends connectivity checks to all other possible owners.
     pub(super) fn send_ice_checks(&self, checks: &[IceCheck]) {
-        for link in self.links.values().filter(|link| link.peer != Peer::Local && !checks.is_empty()) {
-            link.outbox.write(|message| message.ice_checks.extend_from_slice(checks));
+        for link in self
+            .links
+            .values()
+            .filter(|link| link.peer != Peer::Local && !checks.is_empty())
+        {
+            link.outbox
+                .write(|message| message.ice_checks.extend_from_slice(checks));
         }
     }
 
@@ -255,7 +286,11 @@ impl Keeper {
     pub(super) fn connect(&mut self, peer: Peer, began: Option<BootTime>) -> (u64, Arc<Outbox>) {
         let outbox = Arc::new(Outbox::default());
         outbox.write(|message| {
-            message.changes = self.flows.keys().map(|flow| (*flow, FlowChange::Added)).collect();
+            message.changes = self
+                .flows
+                .keys()
+                .map(|flow| (*flow, FlowChange::Added))
+                .collect();
             message.version = Some(self.version);
         });
         self.next_link += 1;
@@ -273,22 +308,33 @@ impl Keeper {
 
     /// Removes a link. A newer link to the same peer inherits its replies.
     pub(super) fn disconnect(&mut self, id: u64) {
-        let next = self.successor(id).map_or(PathState::Unserved, PathState::Served);
+        let next = self
+            .successor(id)
+            .map_or(PathState::Unserved, PathState::Served);
         self.links.remove(&id);
-        self.paths.values_mut().filter(|path| path.link() == Some(id)).for_each(|path| path.state = next);
+        self.paths
+            .values_mut()
+            .filter(|path| path.link() == Some(id))
+            .for_each(|path| path.state = next);
     }
 
     /// Whether a peer has a working link to its current process, with the current certificates of both ends.
     pub(super) fn is_linked(&self, peer: Peer, roles: &AddressRoles) -> bool {
-        let is_retiring =
-            |link: &Link| peer != Peer::Local && link.status.as_ref().is_some_and(|it| it.is_retiring);
+        let is_retiring = |link: &Link| {
+            peer != Peer::Local && link.status.as_ref().is_some_and(|it| it.is_retiring)
+        };
         self.links.values().any(|link| {
-            link.peer == peer && !link.is_silent && !is_retiring(link) && !roles.is_outdated(link.began)
+            link.peer == peer
+                && !link.is_silent
+                && !is_retiring(link)
+                && !roles.is_outdated(link.began)
         })
     }
 
     pub(super) fn has_outdated_links(&self, roles: &AddressRoles) -> bool {
-        self.links.values().any(|link| roles.is_outdated(link.began))
+        self.links
+            .values()
+            .any(|link| roles.is_outdated(link.began))
     }
 
     /// Returns the link that replaces this one, once it diverts the connections too.
@@ -303,7 +349,9 @@ impl Keeper {
     /// Takes a packet from this host's kernel. Returns false if it is no reply of a kept connection.
     pub(super) fn send(&mut self, header: &TcpHeader, packet: &[u8], now: BootTime) -> bool {
         let flow = header.as_reply();
-        let (Some(kept), Some(path)) = (self.flows.get_mut(&flow), self.paths.get_mut(&flow.address)) else {
+        let (Some(kept), Some(path)) =
+            (self.flows.get_mut(&flow), self.paths.get_mut(&flow.address))
+        else {
             return false;
         };
         kept.active_at = now;
@@ -332,11 +380,17 @@ impl Keeper {
     ) -> Vec<Vec<u8>> {
         // This process may have been frozen. The owner has then reset the clients, and the message is old.
         self.abort_unserved(now, timeout);
-        let Some(link) = self.links.get_mut(&id) else { return Vec::new() };
+        let Some(link) = self.links.get_mut(&id) else {
+            return Vec::new();
+        };
         link.heard_at = link.heard_at.map(|_| now);
-        let held_before = message.status.map(|status| link.status.replace(status).unwrap_or_default().held);
+        let held_before = message
+            .status
+            .map(|status| link.status.replace(status).unwrap_or_default().held);
         for (address, path) in &mut self.paths {
-            let is_new = held_before.as_ref().is_some_and(|held| !held.contains(address));
+            let is_new = held_before
+                .as_ref()
+                .is_some_and(|held| !held.contains(address));
             if link.holds(*address) && (is_new || path.link().is_none()) {
                 path.switch_to(id, link, now);
             } else if path.link() == Some(id) && (path.is_routed || link.holds(*address)) {
@@ -349,14 +403,18 @@ impl Keeper {
             self.abort_served_by(id);
         }
         let mut packets = message.packets;
-        packets.retain(|packet| TcpHeader::parse(packet).is_some_and(|header| self.accept(id, &header, now)));
+        packets.retain(|packet| {
+            TcpHeader::parse(packet).is_some_and(|header| self.accept(id, &header, now))
+        });
         packets
     }
 
     /// Whether a client's packet is for a socket. Replies follow the way by which it came.
     fn accept(&mut self, id: u64, header: &TcpHeader, now: BootTime) -> bool {
         let flow = header.as_request();
-        let Some(kept) = self.flows.get_mut(&flow) else { return false };
+        let Some(kept) = self.flows.get_mut(&flow) else {
+            return false;
+        };
         if header.is_syn() {
             // The client reuses its port. An open socket answers with a challenge ACK, at which the client resets it.
             // The owner then accepts the repeated SYN; this host must not.
@@ -374,7 +432,8 @@ impl Keeper {
             if path.link() != Some(id) && (path.is_routed || link.holds(flow.address)) {
                 path.switch_to(id, link, now);
             }
-            kept.delivery.record_request(header, &mut path.delivery, now);
+            kept.delivery
+                .record_request(header, &mut path.delivery, now);
             path.last_heard = Some(flow);
         }
         kept.state != FlowState::Reset
@@ -383,7 +442,10 @@ impl Keeper {
     /// Removes what has ended.
     pub(super) fn expire(&mut self, now: BootTime, timeout: Duration) {
         self.abort_unserved(now, timeout);
-        let ended = self.flows.iter().filter_map(|(flow, kept)| Some((*flow, kept.removal(now, timeout)?)));
+        let ended = self
+            .flows
+            .iter()
+            .filter_map(|(flow, kept)| Some((*flow, kept.removal(now, timeout)?)));
         self.unlist(&ended.collect::<Vec<_>>());
         let flows = &self.flows;
         self.paths.retain(|address, path| {
@@ -394,8 +456,13 @@ impl Keeper {
     /// Gives up the connections of each address that no forwarder has served in time.
     fn abort_unserved(&mut self, now: BootTime, timeout: Duration) {
         let mut lost = Vec::new();
-        for (address, path) in self.paths.iter_mut().filter(|(_, path)| path.is_lost(now, timeout)) {
-            (path.state, path.alive_at, path.waiting) = (PathState::Unserved, now, PacketQueue::default());
+        for (address, path) in self
+            .paths
+            .iter_mut()
+            .filter(|(_, path)| path.is_lost(now, timeout))
+        {
+            (path.state, path.alive_at, path.waiting) =
+                (PathState::Unserved, now, PacketQueue::default());
             lost.push(*address);
         }
         if !lost.is_empty() {
@@ -406,7 +473,11 @@ impl Keeper {
     /// Gives bound connections up, so that the owner resets their clients.
     fn abort(&mut self, is_selected: impl Fn(&Flow) -> bool, why: &str) {
         let (mut changes, mut count) = (Vec::new(), 0);
-        for (flow, kept) in self.flows.iter().filter(|(flow, kept)| is_selected(flow) && kept.is_bound()) {
+        for (flow, kept) in self
+            .flows
+            .iter()
+            .filter(|(flow, kept)| is_selected(flow) && kept.is_bound())
+        {
             // The close of an ended connection may not have reached its client either.
             changes.push((*flow, FlowChange::Aborted));
             count += u64::from(!kept.has_ended());

@@ -75,7 +75,16 @@ impl RelayChannel {
     /// Returns both ends. They buffer one message, so that packets wait in the fair queue.
     pub fn pair() -> (Self, Self) {
         let (there, back) = (mpsc::channel(1), mpsc::channel(1));
-        (Self { sender: there.0, receiver: back.1 }, Self { sender: back.0, receiver: there.1 })
+        (
+            Self {
+                sender: there.0,
+                receiver: back.1,
+            },
+            Self {
+                sender: back.0,
+                receiver: there.1,
+            },
+        )
     }
 
     /// Exchanges messages until the channel closes, the other end is silent for `timeout`, or `receive` returns false.
@@ -107,7 +116,12 @@ impl RelayChannel {
             () = receiving => {}
             () = sending => {}
         }
-        M::boot_now() + if is_reset { REDIAL_TIME } else { Duration::ZERO }
+        M::boot_now()
+            + if is_reset {
+                REDIAL_TIME
+            } else {
+                Duration::ZERO
+            }
     }
 }
 
@@ -156,13 +170,22 @@ impl Outbox {
     /// their segments, which shows no fault.
     pub(super) fn is_late(&self, now: BootTime, time: Duration) -> bool {
         let content = self.content.lock();
-        content.window.oldest().into_iter().chain(content.congested_since).any(|at| now.since(at) > time)
+        content
+            .window
+            .oldest()
+            .into_iter()
+            .chain(content.congested_since)
+            .any(|at| now.since(at) > time)
     }
 
     /// Records the acknowledgement in a message of the other end, and the size of its packets.
     pub(super) fn acknowledge(&self, message: &RelayMessage, now: BootTime) {
         let mut content = self.content.lock();
-        content.received_bytes += message.packets.iter().map(|packet| packet.len() as u64).sum::<u64>();
+        content.received_bytes += message
+            .packets
+            .iter()
+            .map(|packet| packet.len() as u64)
+            .sum::<u64>();
         if let Some(bytes) = message.received_bytes {
             content.window.acknowledge(bytes, now);
         }
@@ -193,7 +216,9 @@ impl Outbox {
         };
         for _ in 0..MESSAGE_PACKETS_MAX {
             let next = window.has_room(SMALL_BYTES_MAX).then(|| queue.pop_small());
-            let Some((_, packet)) = next.flatten() else { break };
+            let Some((_, packet)) = next.flatten() else {
+                break;
+            };
             *large_credit += packet.len().cast_signed();
             send(window, packet);
         }
@@ -209,9 +234,15 @@ impl Outbox {
         // Unused credit is not saved, or a later download would flood the line.
         *large_credit = (*large_credit).min(0);
         window.end_message(now);
-        *congested_since = congested_since.or(Some(now)).filter(|_| queue.has_small() || queue.has_large());
+        *congested_since = congested_since
+            .or(Some(now))
+            .filter(|_| queue.has_small() || queue.has_large());
         *acknowledged_bytes = *received_bytes;
-        RelayMessage { packets, received_bytes: Some(*received_bytes), ..std::mem::take(message) }
+        RelayMessage {
+            packets,
+            received_bytes: Some(*received_bytes),
+            ..std::mem::take(message)
+        }
     }
 }
 

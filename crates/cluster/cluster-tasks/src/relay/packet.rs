@@ -26,16 +26,29 @@ impl TcpHeader {
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let (source, destination, segment): (IpAddr, IpAddr, _) = match packet.first()? >> 4 {
             4 => {
-                let (header, length) = (packet.first_chunk::<20>()?, usize::from(packet[0] & 0x0f) * 4);
+                let (header, length) = (
+                    packet.first_chunk::<20>()?,
+                    usize::from(packet[0] & 0x0f) * 4,
+                );
                 let is_fragment = u16::from_be_bytes([header[6], header[7]]) & FRAGMENT_BITS != 0;
-                let segment =
-                    packet.get(length..).filter(|_| header[9] == TCP && !is_fragment && length >= 20)?;
-                ((*header[12..].first_chunk::<4>()?).into(), (*header.last_chunk::<4>()?).into(), segment)
+                let segment = packet
+                    .get(length..)
+                    .filter(|_| header[9] == TCP && !is_fragment && length >= 20)?;
+                (
+                    (*header[12..].first_chunk::<4>()?).into(),
+                    (*header.last_chunk::<4>()?).into(),
+                    segment,
+                )
             }
             6 => {
-                let (header, segment) =
-                    packet.split_first_chunk::<40>().filter(|(header, _)| header[6] == TCP)?;
-                ((*header[8..].first_chunk::<16>()?).into(), (*header.last_chunk::<16>()?).into(), segment)
+                let (header, segment) = packet
+                    .split_first_chunk::<40>()
+                    .filter(|(header, _)| header[6] == TCP)?;
+                (
+                    (*header[8..].first_chunk::<16>()?).into(),
+                    (*header.last_chunk::<16>()?).into(),
+                    segment,
+                )
             }
             _ => return None,
         };
@@ -76,7 +89,10 @@ impl TcpHeader {
 
 /// Returns a packet that has only the fields which [`TcpHeader::parse`] reads. It is for models of a network.
 pub fn model_packet(flow: Flow, is_reply: bool, flags: u8) -> Vec<u8> {
-    let mut ends = [(flow.tuple.client, flow.tuple.client_port), (flow.address, flow.tuple.port)];
+    let mut ends = [
+        (flow.tuple.client, flow.tuple.client_port),
+        (flow.address, flow.tuple.port),
+    ];
     if is_reply {
         ends.reverse();
     }
@@ -129,11 +145,17 @@ mod tests {
 
     #[test]
     fn options_are_skipped_and_fragments_are_rejected() {
-        let flow = Flow::new("198.51.100.9:5000".parse().unwrap(), "192.0.2.1:443".parse().unwrap());
+        let flow = Flow::new(
+            "198.51.100.9:5000".parse().unwrap(),
+            "192.0.2.1:443".parse().unwrap(),
+        );
         let mut packet = model_packet(flow, false, SYN);
         packet.splice(20..20, [1; 4]);
         packet[0] = 0x46;
-        assert_eq!(TcpHeader::parse(&packet).map(|header| header.as_request()), Some(flow));
+        assert_eq!(
+            TcpHeader::parse(&packet).map(|header| header.as_request()),
+            Some(flow)
+        );
         packet[7] = 1;
         assert_eq!(TcpHeader::parse(&packet), None);
     }

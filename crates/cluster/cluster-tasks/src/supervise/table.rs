@@ -26,7 +26,10 @@ tokio::task_local! {
 
 /// Records that the calling task has completed a pass. It does nothing outside the table's tasks.
 pub fn record_success() {
-    let _unlisted = CURRENT.try_with(|row| row.succeeded_at.store(nanos((row.clock)()), Ordering::Relaxed));
+    let _unlisted = CURRENT.try_with(|row| {
+        row.succeeded_at
+            .store(nanos((row.clock)()), Ordering::Relaxed)
+    });
 }
 
 fn nanos(time: BootTime) -> u64 {
@@ -58,16 +61,29 @@ pub(super) struct Entry {
 
 impl TaskTable {
     pub(super) fn new(clock: fn() -> BootTime) -> Self {
-        Self { clock, rows: Arc::default() }
+        Self {
+            clock,
+            rows: Arc::default(),
+        }
     }
 
     pub(super) fn add(&self, name: String, is_vital: bool) -> Entry {
         let (succeeded_at, failure) = Default::default();
-        let row = Arc::new(Row { name, is_vital, clock: self.clock, succeeded_at, failure });
+        let row = Arc::new(Row {
+            name,
+            is_vital,
+            clock: self.clock,
+            succeeded_at,
+            failure,
+        });
         let mut rows = self.rows.lock();
         let id = rows.last_key_value().map_or(0, |(id, _)| id + 1);
         rows.insert(id, Arc::clone(&row));
-        Entry { table: self.clone(), id, row }
+        Entry {
+            table: self.clone(),
+            id,
+            row,
+        }
     }
 
     /// Returns the rows, ordered by name.

@@ -37,8 +37,18 @@ impl<RT: AsyncRuntime, T: Transport> RaftParts<RT, T> {
         config: Config,
     ) -> Result<RaftInstance<RT>, String> {
         let (log, machine) = (self.log.hand_over(), self.machine.hand_over());
-        let built = Raft::build(options.node.0, Arc::new(config), self.network.clone(), log, machine).await;
-        Ok(RaftInstance { raft: built.map_err(|error| error.to_string())?, options: Arc::new(options) })
+        let built = Raft::build(
+            options.node.0,
+            Arc::new(config),
+            self.network.clone(),
+            log,
+            machine,
+        )
+        .await;
+        Ok(RaftInstance {
+            raft: built.map_err(|error| error.to_string())?,
+            options: Arc::new(options),
+        })
     }
 }
 
@@ -63,13 +73,24 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         timing: Timing,
     ) -> Result<(), RaftStopReason> {
         let options = self.options().with_timing(timing);
-        let config = options.config().map_err(|error| RaftStopReason::Internal(error.to_string()))?;
+        let config = options
+            .config()
+            .map_err(|error| RaftStopReason::Internal(error.to_string()))?;
         // After a start, a former leader may have been replaced long ago. Here it has led until a moment ago.
-        let config = Config { enable_leader_restore: Some(true), ..config };
-        self.raft().shutdown().await.map_err(|error| RaftStopReason::Internal(error.to_string()))?;
+        let config = Config {
+            enable_leader_restore: Some(true),
+            ..config
+        };
+        self.raft()
+            .shutdown()
+            .await
+            .map_err(|error| RaftStopReason::Internal(error.to_string()))?;
         // The next instance takes the whole log as durable. The disk writes in order, so an empty write waits for it.
         disk::write(&*self.shared.disk, Vec::new()).await?;
-        let instance = parts.build(options, config).await.map_err(RaftStopReason::Internal)?;
+        let instance = parts
+            .build(options, config)
+            .await
+            .map_err(RaftStopReason::Internal)?;
         let mut metrics = instance.raft.metrics();
         instance.raft.run();
         // Until their first change, the metrics show no members.

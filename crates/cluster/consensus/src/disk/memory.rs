@@ -20,8 +20,16 @@ struct MemoryContents {
 impl MemoryDisk {
     /// Creates an empty disk with the given disk ID (see [`super::DiskIdentity::new_disk`]).
     pub fn new(disk: u64) -> Self {
-        let rest = DiskContents { disk, generation: Generation(1), ..DiskContents::default() };
-        Self(Arc::new(Mutex::new(MemoryContents { log: BTreeMap::new(), rest, failure: None })))
+        let rest = DiskContents {
+            disk,
+            generation: Generation(1),
+            ..DiskContents::default()
+        };
+        Self(Arc::new(Mutex::new(MemoryContents {
+            log: BTreeMap::new(),
+            rest,
+            failure: None,
+        })))
     }
 
     /// Makes every later write fail, like a broken or full disk. `None` clears the fault.
@@ -44,7 +52,9 @@ impl MemoryContents {
             DiskWrite::TruncateFrom(index) => {
                 self.log.split_off(&index);
             }
-            DiskWrite::PurgeThrough(index) => self.log = self.log.split_off(&index.saturating_add(1)),
+            DiskWrite::PurgeThrough(index) => {
+                self.log = self.log.split_off(&index.saturating_add(1))
+            }
             DiskWrite::Vote(bytes) => self.rest.vote = Some(bytes),
             DiskWrite::Committed(bytes) => self.rest.committed = Some(bytes),
             DiskWrite::Purged(bytes) => self.rest.purged = Some(bytes),
@@ -59,7 +69,11 @@ impl MemoryContents {
 impl Disk for MemoryDisk {
     fn load(&self) -> Result<DiskContents, DiskError> {
         Ok(self.stored(|stored| DiskContents {
-            log: stored.log.iter().map(|(index, bytes)| (*index, bytes.clone())).collect(),
+            log: stored
+                .log
+                .iter()
+                .map(|(index, bytes)| (*index, bytes.clone()))
+                .collect(),
             ..stored.rest.clone()
         }))
     }

@@ -7,12 +7,14 @@
 
 use super::checksum::{seal, unseal};
 use super::watermark::Watermark;
-use super::{Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, FORMAT, WriteCallback, WritePriority};
+use super::{
+    Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, FORMAT, WriteCallback, WritePriority,
+};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use redb::{
-    Builder, Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
-    TableDefinition,
+    Builder, Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata,
+    StorageBackend, TableDefinition,
 };
 use std::fs::{File, Permissions};
 use std::io::{ErrorKind, Read};
@@ -81,7 +83,12 @@ impl RedbDisk {
     pub fn open(directory: &Path, identity: &DiskIdentity) -> Result<Self, DiskError> {
         Self::open_with_backend(directory, identity, |path| {
             let mut options = File::options();
-            options.read(true).write(true).create(true).truncate(false).mode(PRIVATE);
+            options
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(PRIVATE);
             let file = options.open(path)?;
             // Also restrict a file created by an earlier version, because it may now hold the TLS session ticket keys.
             if let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE)) {
@@ -94,7 +101,9 @@ impl RedbDisk {
     /// Opens a data directory that must exist.
     pub fn open_existing(directory: &Path, identity: &DiskIdentity) -> Result<Self, DiskError> {
         if !directory.join(Self::FILE).exists() {
-            return Err(DiskError::Missing { path: directory.display().to_string() });
+            return Err(DiskError::Missing {
+                path: directory.display().to_string(),
+            });
         }
         Self::open(directory, identity)
     }
@@ -106,7 +115,11 @@ impl RedbDisk {
         let database = Database::open(directory.join(Self::FILE)).unwrap();
         let writing = database.begin_write().unwrap();
         let sealed = seal(key::FORMAT, &format.to_le_bytes());
-        writing.open_table(META).unwrap().insert(key::FORMAT, &*sealed).unwrap();
+        writing
+            .open_table(META)
+            .unwrap()
+            .insert(key::FORMAT, &*sealed)
+            .unwrap();
         writing.commit().unwrap();
     }
 
@@ -123,7 +136,13 @@ impl RedbDisk {
             opened.unwrap_or_else(|_| Err(place.damaged("invalid database structure")))?;
 
         let (jobs, waiting) = channel();
-        let mut committer = Committer { place, database, watermark, commit, failure: None };
+        let mut committer = Committer {
+            place,
+            database,
+            watermark,
+            commit,
+            failure: None,
+        };
         let thread = std::thread::Builder::new()
             .name("consensus-disk".to_owned())
             .spawn(move || committer.run(&waiting))
@@ -131,7 +150,10 @@ impl RedbDisk {
                 path: directory.display().to_string(),
                 why: error.to_string(),
             })?;
-        Ok(Self { contents: Mutex::new(Some(contents)), writer: Mutex::new(Some(Writer { jobs, thread })) })
+        Ok(Self {
+            contents: Mutex::new(Some(contents)),
+            writer: Mutex::new(Some(Writer { jobs, thread })),
+        })
     }
 }
 
@@ -141,7 +163,11 @@ impl Disk for RedbDisk {
     }
 
     fn submit(&self, batch: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback) {
-        let job = Job { batch, urgency, done };
+        let job = Job {
+            batch,
+            urgency,
+            done,
+        };
         let refused = match self.writer.lock().as_ref() {
             Some(writer) => writer.jobs.send(job).err().map(|refused| refused.0),
             None => Some(job),
@@ -196,16 +222,24 @@ impl DirectoryPath {
         let backend = backend(&file).map_err(|error| self.error(&error))?;
         let mut builder = Builder::new();
         builder.set_cache_size(CACHE_BYTES);
-        let mut database = builder.create_with_backend(backend).map_err(|error| self.error(&error.into()))?;
-        let intact = database.check_integrity().map_err(|error| self.error(&error.into()))?;
+        let mut database = builder
+            .create_with_backend(backend)
+            .map_err(|error| self.error(&error.into()))?;
+        let intact = database
+            .check_integrity()
+            .map_err(|error| self.error(&error.into()))?;
         if !intact {
             return Err(self.damaged("a page of consensus.redb is corrupt"));
         }
         if is_new {
             Self::format(&database, identity).map_err(|error| self.error(&error))?;
-            let watermark = Watermark::create(&watermark_file).map_err(|error| self.error(&error.into()))?;
+            let watermark =
+                Watermark::create(&watermark_file).map_err(|error| self.error(&error.into()))?;
             // Sync the directory for the file names, and its parent for the directory's own name.
-            let parent = self.0.parent().filter(|parent| !parent.as_os_str().is_empty());
+            let parent = self
+                .0
+                .parent()
+                .filter(|parent| !parent.as_os_str().is_empty());
             for directory in [&*self.0, parent.unwrap_or(Path::new("."))] {
                 let synced = File::open(directory).and_then(|directory| directory.sync_all());
                 synced.map_err(|error| self.error(&error.into()))?;
@@ -219,7 +253,8 @@ impl DirectoryPath {
         }
         let (watermark, newest) =
             Watermark::open(&watermark_file).map_err(|error| self.error(&error.into()))?;
-        let newest = newest.ok_or_else(|| self.damaged("consensus.commits contains no commit number"))?;
+        let newest =
+            newest.ok_or_else(|| self.damaged("consensus.commits contains no commit number"))?;
         let (contents, commit) = self.read(&database, identity)?;
         if commit < newest {
             return Err(self.damaged("the newest commits are missing"));
@@ -234,18 +269,22 @@ impl DirectoryPath {
         }
         match Database::open(file) {
             Ok(database) => {
-                let reading = database.begin_read().map_err(|error| self.error(&error.into()))?;
+                let reading = database
+                    .begin_read()
+                    .map_err(|error| self.error(&error.into()))?;
                 let meta = match reading.open_table(META) {
                     Ok(meta) => meta,
                     Err(redb::TableError::TableDoesNotExist(_)) => return Ok(false),
                     Err(error) => return Err(self.error(&error.into())),
                 };
-                let commit = meta.get(key::COMMIT).map_err(|error| self.error(&error.into()))?;
+                let commit = meta
+                    .get(key::COMMIT)
+                    .map_err(|error| self.error(&error.into()))?;
                 Ok(commit.is_some())
             }
-            Err(redb::DatabaseError::DatabaseAlreadyOpen) => {
-                Err(DiskError::Locked { path: self.0.display().to_string() })
-            }
+            Err(redb::DatabaseError::DatabaseAlreadyOpen) => Err(DiskError::Locked {
+                path: self.0.display().to_string(),
+            }),
             Err(error) => Err(self.damaged(&format!(
                 "consensus.commits is missing and consensus.redb cannot be opened: {error}"
             ))),
@@ -254,7 +293,9 @@ impl DirectoryPath {
 
     fn format(database: &Database, identity: &DiskIdentity) -> Result<(), redb::Error> {
         let mut writing = database.begin_write()?;
-        writing.set_durability(Durability::Immediate).map_err(as_redb)?;
+        writing
+            .set_durability(Durability::Immediate)
+            .map_err(as_redb)?;
         writing.set_two_phase_commit(true);
         {
             writing.open_table(LOG)?;
@@ -272,9 +313,17 @@ impl DirectoryPath {
         Ok(())
     }
 
-    fn read(&self, database: &Database, identity: &DiskIdentity) -> Result<(DiskContents, u64), DiskError> {
-        let reading = database.begin_read().map_err(|error| self.error(&error.into()))?;
-        let meta = reading.open_table(META).map_err(|error| self.error(&error.into()))?;
+    fn read(
+        &self,
+        database: &Database,
+        identity: &DiskIdentity,
+    ) -> Result<(DiskContents, u64), DiskError> {
+        let reading = database
+            .begin_read()
+            .map_err(|error| self.error(&error.into()))?;
+        let meta = reading
+            .open_table(META)
+            .map_err(|error| self.error(&error.into()))?;
         let get = |key: u64, what: &str| -> Result<Option<Vec<u8>>, DiskError> {
             let Some(sealed) = meta.get(key).map_err(|error| self.error(&error.into()))? else {
                 return Ok(None);
@@ -292,29 +341,46 @@ impl DirectoryPath {
         let path = self.0.display().to_string();
         let found = number(key::FORMAT, "format version")?;
         if found > FORMAT {
-            return Err(DiskError::NewerFormat { path, found, newest: FORMAT });
+            return Err(DiskError::NewerFormat {
+                path,
+                found,
+                newest: FORMAT,
+            });
         }
         let found = get(key::CLUSTER, "cluster name")?.unwrap_or_default();
         if found != identity.cluster.as_str().as_bytes() {
             let found = String::from_utf8_lossy(&found).into_owned();
             let expected = identity.cluster.to_string();
-            return Err(DiskError::OtherCluster { path, found, expected });
+            return Err(DiskError::OtherCluster {
+                path,
+                found,
+                expected,
+            });
         }
         let found = NodeId(number(key::NODE, "its node id")?);
         if found != identity.node {
-            return Err(DiskError::OtherNode { path, found, expected: identity.node });
+            return Err(DiskError::OtherNode {
+                path,
+                found,
+                expected: identity.node,
+            });
         }
 
-        let log_table = reading.open_table(LOG).map_err(|error| self.error(&error.into()))?;
+        let log_table = reading
+            .open_table(LOG)
+            .map_err(|error| self.error(&error.into()))?;
         let mut log: Vec<(u64, Vec<u8>)> = Vec::new();
-        for row in log_table.iter().map_err(|error| self.error(&error.into()))? {
+        for row in log_table
+            .iter()
+            .map_err(|error| self.error(&error.into()))?
+        {
             let (index, sealed) = row.map_err(|error| self.error(&error.into()))?;
             let index = index.value();
             if log.last().is_some_and(|(last, _)| last + 1 != index) {
                 return Err(self.damaged(&format!("the log has a gap before entry {index}")));
             }
-            let entry =
-                unseal(index, sealed.value()).ok_or_else(|| self.damaged(&format!("log entry {index}")))?;
+            let entry = unseal(index, sealed.value())
+                .ok_or_else(|| self.damaged(&format!("log entry {index}")))?;
             log.push((index, entry.to_vec()));
         }
         if number(key::LOG_LENGTH, "log length")? != log.len() as u64 {
@@ -324,7 +390,10 @@ impl DirectoryPath {
             disk: number(key::DISK, "disk id")?,
             generation: Generation(number(key::GENERATION, "its generation")?),
             superseded_by: match get(key::SUPERSEDED_BY, "the newer generation")? {
-                Some(_) => Some(Generation(number(key::SUPERSEDED_BY, "the newer generation")?)),
+                Some(_) => Some(Generation(number(
+                    key::SUPERSEDED_BY,
+                    "the newer generation",
+                )?)),
                 None => None,
             },
             vote: get(key::VOTE, "the vote")?,
@@ -334,7 +403,11 @@ impl DirectoryPath {
             log,
             snapshot: self.read_snapshot(&reading)?,
         };
-        let commit = if meta.get(key::COMMIT).map_err(|error| self.error(&error.into()))?.is_some() {
+        let commit = if meta
+            .get(key::COMMIT)
+            .map_err(|error| self.error(&error.into()))?
+            .is_some()
+        {
             number(key::COMMIT, "commit number")?
         } else {
             0
@@ -342,11 +415,20 @@ impl DirectoryPath {
         Ok((contents, commit))
     }
 
-    fn read_snapshot(&self, reading: &redb::ReadTransaction) -> Result<Option<(Vec<u8>, Bytes)>, DiskError> {
-        let table = reading.open_table(SNAPSHOT).map_err(|error| self.error(&error.into()))?;
+    fn read_snapshot(
+        &self,
+        reading: &redb::ReadTransaction,
+    ) -> Result<Option<(Vec<u8>, Bytes)>, DiskError> {
+        let table = reading
+            .open_table(SNAPSHOT)
+            .map_err(|error| self.error(&error.into()))?;
         let mut header = None;
         let mut content = Vec::new();
-        for (row, expected) in table.iter().map_err(|error| self.error(&error.into()))?.zip(0..) {
+        for (row, expected) in table
+            .iter()
+            .map_err(|error| self.error(&error.into()))?
+            .zip(0..)
+        {
             let (piece, sealed) = row.map_err(|error| self.error(&error.into()))?;
             let value = unseal(piece.value(), sealed.value()).filter(|_| piece.value() == expected);
             let value = value.ok_or_else(|| self.damaged("the snapshot"))?;
@@ -361,22 +443,38 @@ impl DirectoryPath {
     }
 
     fn damaged(&self, what: &str) -> DiskError {
-        DiskError::Damaged { path: self.0.display().to_string(), what: what.to_owned() }
+        DiskError::Damaged {
+            path: self.0.display().to_string(),
+            what: what.to_owned(),
+        }
     }
 
     fn error(&self, error: &redb::Error) -> DiskError {
         let path = self.0.display().to_string();
         match error {
             redb::Error::DatabaseAlreadyOpen => DiskError::Locked { path },
-            redb::Error::Io(io) if matches!(io.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            redb::Error::Io(io)
+                if matches!(io.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
                 DiskError::Full { path }
             }
             // redb reports a damaged header or a truncated file with these error kinds.
-            redb::Error::Io(io) if matches!(io.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
-                DiskError::Damaged { path, what: io.to_string() }
+            redb::Error::Io(io)
+                if matches!(io.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) =>
+            {
+                DiskError::Damaged {
+                    path,
+                    what: io.to_string(),
+                }
             }
-            redb::Error::Io(io) => DiskError::Io { path, why: io.to_string() },
-            other => DiskError::Damaged { path, what: other.to_string() },
+            redb::Error::Io(io) => DiskError::Io {
+                path,
+                why: io.to_string(),
+            },
+            other => DiskError::Damaged {
+                path,
+                what: other.to_string(),
+            },
         }
     }
 }
@@ -440,10 +538,13 @@ impl Committer {
     }
 
     fn commit(&mut self, jobs: Vec<Job>) {
-        let (batches, dones): (Vec<_>, Vec<_>) = jobs.into_iter().map(|job| (job.batch, job.done)).unzip();
+        let (batches, dones): (Vec<_>, Vec<_>) =
+            jobs.into_iter().map(|job| (job.batch, job.done)).unzip();
         let result = match &self.failure {
             Some(_) => Err(DiskError::Closed),
-            None => self.write(batches).map_err(|error| self.place.error(&error)),
+            None => self
+                .write(batches)
+                .map_err(|error| self.place.error(&error)),
         };
         if let Err(error) = &result
             && self.failure.is_none()
@@ -459,7 +560,9 @@ impl Committer {
     fn write(&mut self, batches: Vec<Vec<DiskWrite>>) -> Result<(), redb::Error> {
         let commit = self.commit + 1;
         let mut writing = self.database.begin_write()?;
-        writing.set_durability(Durability::Immediate).map_err(as_redb)?;
+        writing
+            .set_durability(Durability::Immediate)
+            .map_err(as_redb)?;
         writing.set_two_phase_commit(true);
         {
             let mut log = writing.open_table(LOG)?;
@@ -476,7 +579,9 @@ impl Committer {
                     DiskWrite::Vote(bytes) => put(key::VOTE, &bytes)?,
                     DiskWrite::Committed(bytes) => put(key::COMMITTED, &bytes)?,
                     DiskWrite::Purged(bytes) => put(key::PURGED, &bytes)?,
-                    DiskWrite::Generation(generation) => put(key::GENERATION, &generation.0.to_le_bytes())?,
+                    DiskWrite::Generation(generation) => {
+                        put(key::GENERATION, &generation.0.to_le_bytes())?
+                    }
                     DiskWrite::SupersededBy(by) => put(key::SUPERSEDED_BY, &by.0.to_le_bytes())?,
                     DiskWrite::Peers(bytes) => put(key::PEERS, &bytes)?,
                     DiskWrite::Snapshot { header, content } => {

@@ -19,7 +19,12 @@ pub(super) struct Watermark(File);
 impl Watermark {
     /// Creates the file with the number zero. The caller makes it durable together with its directory.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
-        let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(path)?;
         let watermark = Self(file);
         watermark.write_at(PLACES[0], 0)?;
         watermark.write_at(PLACES[1], 0)?;
@@ -31,7 +36,10 @@ impl Watermark {
     pub(super) fn open(path: &Path) -> io::Result<(Self, Option<u64>)> {
         let file = File::options().read(true).write(true).open(path)?;
         let watermark = Self(file);
-        let newest = PLACES.iter().filter_map(|place| watermark.read_at(*place)).max();
+        let newest = PLACES
+            .iter()
+            .filter_map(|place| watermark.read_at(*place))
+            .max();
         Ok((watermark, newest))
     }
 

@@ -40,7 +40,9 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
         let silent = self.heard.map(|(leader, _)| leader);
         let mut standing = self.order.iter().filter(|node| Some(**node) != silent);
         let place = standing.position(|node| *node == self.me);
-        place.and_then(|place| u32::try_from(place).ok()).unwrap_or(UNKNOWN)
+        place
+            .and_then(|place| u32::try_from(place).ok())
+            .unwrap_or(UNKNOWN)
     }
 
     /// Returns the earliest time to stand: `last_heartbeat + election_max + heartbeat × (1 + position)`.
@@ -60,20 +62,32 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
     /// * This node already `stood` since the last leader contact. It retries after a round trip, because the
     ///   rejecting voters may have received a later heartbeat. The interval then grows, because a partitioned
     ///   node would retry indefinitely.
-    pub(crate) fn next_election_at(&self, timing: &Timing, stood: Option<Instant>) -> Option<Instant> {
+    pub(crate) fn next_election_at(
+        &self,
+        timing: &Timing,
+        stood: Option<Instant>,
+    ) -> Option<Instant> {
         let (_, heard) = self.heard?;
         let behind = timing.heartbeat * self.position();
         let first = heard + timing.election_max + timing.heartbeat + behind;
-        let another = self.helped.max(self.pre_vote_at.filter(|pre_vote_at| *pre_vote_at > heard));
+        let another = self
+            .helped
+            .max(self.pre_vote_at.filter(|pre_vote_at| *pre_vote_at > heard));
         let after_help = another.map(|another| another + 2 * timing.heartbeat + behind);
         let again = stood.filter(|stood| *stood > heard);
         let again = again.map(|stood| stood + timing.heartbeat.max((stood - heard) / 8));
-        Some(first.max(after_help.unwrap_or(first)).max(again.unwrap_or(first)))
+        Some(
+            first
+                .max(after_help.unwrap_or(first))
+                .max(again.unwrap_or(first)),
+        )
     }
 }
 
 /// Tracks the last leader contact and the election order.
-pub(crate) struct ElectionSchedule<RT: AsyncRuntime>(pub(crate) watch::Sender<ElectionTimer<RT::Instant>>);
+pub(crate) struct ElectionSchedule<RT: AsyncRuntime>(
+    pub(crate) watch::Sender<ElectionTimer<RT::Instant>>,
+);
 
 impl<RT: AsyncRuntime> ElectionSchedule<RT> {
     pub(crate) fn new(me: NodeId) -> Self {
@@ -88,15 +102,16 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
 
     /// Records that a leader's message was just accepted.
     pub(crate) fn record_leader_contact(&self, leader: NodeId) {
-        self.0.send_modify(|turn| turn.heard = Some((leader, openraft::Instant::now())));
+        self.0
+            .send_modify(|turn| turn.heard = Some((leader, openraft::Instant::now())));
     }
 
     /// Records a pre-vote request from another node.
     pub(crate) fn record_pre_vote_request(&self) {
         self.0.send_if_modified(|turn| {
-            let is_first = turn
-                .pre_vote_at
-                .is_none_or(|pre_vote_at| turn.heard.is_some_and(|(_, heard)| pre_vote_at <= heard));
+            let is_first = turn.pre_vote_at.is_none_or(|pre_vote_at| {
+                turn.heard.is_some_and(|(_, heard)| pre_vote_at <= heard)
+            });
             if is_first {
                 tracing::debug!("another node requested a pre-vote");
                 turn.pre_vote_at = Some(openraft::Instant::now());
@@ -107,7 +122,8 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
 
     /// Records that this node supports another node's election.
     pub(crate) fn record_vote(&self) {
-        self.0.send_modify(|turn| turn.helped = Some(openraft::Instant::now()));
+        self.0
+            .send_modify(|turn| turn.helped = Some(openraft::Instant::now()));
     }
 }
 
@@ -150,26 +166,58 @@ mod tests {
             pre_vote_at: None,
         };
         let comes = |turn: &ElectionTimer<Instant>, stood: Option<Duration>| {
-            turn.next_election_at(&timing, stood.map(|stood| heard + stood)).unwrap() - heard
+            turn.next_election_at(&timing, stood.map(|stood| heard + stood))
+                .unwrap()
+                - heard
         };
         // This node is second of the two remaining nodes.
         let first = timing.election_max + timing.heartbeat * 2;
         assert_eq!(turn.position(), 1);
-        assert_eq!(ElectionTimer { order: Arc::default(), ..turn.clone() }.position(), UNKNOWN);
+        assert_eq!(
+            ElectionTimer {
+                order: Arc::default(),
+                ..turn.clone()
+            }
+            .position(),
+            UNKNOWN
+        );
         assert_eq!(comes(&turn, None), first);
         assert_eq!(comes(&turn, Some(first)), first + timing.heartbeat);
         assert_eq!(comes(&turn, Some(ms(400))), ms(450));
         assert_eq!(comes(&turn, Some(ms(40_000))), ms(45_000));
 
-        let helps = ElectionTimer { helped: Some(heard + ms(390)), ..turn.clone() };
+        let helps = ElectionTimer {
+            helped: Some(heard + ms(390)),
+            ..turn.clone()
+        };
         assert_eq!(comes(&helps, Some(ms(340))), ms(390) + timing.heartbeat * 3);
-        let after_pre_vote = ElectionTimer { pre_vote_at: Some(heard + ms(160)), ..turn.clone() };
+        let after_pre_vote = ElectionTimer {
+            pre_vote_at: Some(heard + ms(160)),
+            ..turn.clone()
+        };
         assert_eq!(comes(&after_pre_vote, None), ms(160) + timing.heartbeat * 3);
-        let before = ElectionTimer { heard: Some((leader, heard + ms(200))), ..after_pre_vote };
-        assert_eq!(comes(&before, None), ms(200) + first, "asked in an earlier silence");
+        let before = ElectionTimer {
+            heard: Some((leader, heard + ms(200))),
+            ..after_pre_vote
+        };
+        assert_eq!(
+            comes(&before, None),
+            ms(200) + first,
+            "asked in an earlier silence"
+        );
         // A candidacy from before the last leader contact has no effect.
-        let later = ElectionTimer { heard: Some((leader, heard + ms(1_000))), ..turn.clone() };
+        let later = ElectionTimer {
+            heard: Some((leader, heard + ms(1_000))),
+            ..turn.clone()
+        };
         assert_eq!(comes(&later, Some(ms(990))), ms(1_000) + first);
-        assert_eq!(ElectionTimer { heard: None, ..turn }.next_election_at(&timing, None), None);
+        assert_eq!(
+            ElectionTimer {
+                heard: None,
+                ..turn
+            }
+            .next_election_at(&timing, None),
+            None
+        );
     }
 }

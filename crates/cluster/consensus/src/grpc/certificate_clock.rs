@@ -3,7 +3,10 @@
 //! With a wrong clock, every certificate looks expired or not yet valid, and the node would lose each connection that
 //! it opens again. A node that a majority of the voters contradicts therefore uses their time. That majority controls
 //! the cluster anyway.
-#![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the real transport: real sockets have real time"
+)]
 
 use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;

@@ -1,5 +1,8 @@
 //! Client side of the gRPC transport.
-#![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the real transport: real sockets have real time"
+)]
 
 use super::identity::PeerIdentity;
 use super::tls::PeerTls;
@@ -49,7 +52,12 @@ impl GrpcTransport {
     /// Creates a transport that dials through `dial`. Without `tls`, traffic is unencrypted and
     /// unauthenticated, which is for tests only.
     pub fn new(cluster: ClusterName, dial: DialMap, tls: Option<PeerTls>) -> Self {
-        Self { cluster, dial: Arc::new(dial), tls, connections: Arc::default() }
+        Self {
+            cluster,
+            dial: Arc::new(dial),
+            tls,
+            connections: Arc::default(),
+        }
     }
 
     /// Returns a client, and the index of its channel.
@@ -58,12 +66,15 @@ impl GrpcTransport {
         to: &RaftDestination,
         lane: RaftTrafficClass,
     ) -> Result<(RaftServiceClient<Channel>, usize), TransportError> {
-        let (known, index) = self.connection(to, lane, |connection| connection.usable_channel(lane))?;
+        let (known, index) =
+            self.connection(to, lane, |connection| connection.usable_channel(lane))?;
         let channel = if let Some(channel) = known {
             channel
         } else {
             let channel = self.dial(to).await?;
-            self.connection(to, lane, |connection| connection.channels[index] = Some(channel.clone()));
+            self.connection(to, lane, |connection| {
+                connection.channels[index] = Some(channel.clone())
+            });
             channel
         };
         let client = RaftServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -81,17 +92,27 @@ impl GrpcTransport {
     }
 
     async fn dial(&self, to: &RaftDestination) -> Result<Channel, TransportError> {
-        let unreachable = |why: String| TransportError::Unreachable(format!("{}: {why}", to.address));
-        let mut addresses =
-            tokio::net::lookup_host(&to.address).await.map_err(|error| unreachable(error.to_string()))?;
-        let address = addresses.next().ok_or_else(|| unreachable("no such host".to_owned()))?;
+        let unreachable =
+            |why: String| TransportError::Unreachable(format!("{}: {why}", to.address));
+        let mut addresses = tokio::net::lookup_host(&to.address)
+            .await
+            .map_err(|error| unreachable(error.to_string()))?;
+        let address = addresses
+            .next()
+            .ok_or_else(|| unreachable("no such host".to_owned()))?;
         let address = self.dial.resolve(address);
         let Some(tls) = &self.tls else {
             let endpoint = Endpoint::from_shared(format!("http://{address}"));
-            return Ok(endpoint.map_err(|error| unreachable(error.to_string()))?.connect_lazy());
+            return Ok(endpoint
+                .map_err(|error| unreachable(error.to_string()))?
+                .connect_lazy());
         };
-        let expected = PeerIdentity { cluster: self.cluster.clone(), node: to.node };
-        tls.channel(address, expected).map_err(|error| unreachable(error.to_string()))
+        let expected = PeerIdentity {
+            cluster: self.cluster.clone(),
+            node: to.node,
+        };
+        tls.channel(address, expected)
+            .map_err(|error| unreachable(error.to_string()))
     }
 
     /// Updates the connection state from the result of a call.
@@ -102,7 +123,9 @@ impl GrpcTransport {
         index: usize,
         result: Result<tonic::Response<R>, Status>,
     ) -> Result<R, TransportError> {
-        let result = result.map(tonic::Response::into_inner).map_err(|status| error_of(&status));
+        let result = result
+            .map(tonic::Response::into_inner)
+            .map_err(|status| error_of(&status));
         self.connection(to, lane, |connection| match &result {
             Ok(_) | Err(TransportError::Refused(_) | TransportError::OtherGeneration(_)) => {
                 connection.answered(index);
@@ -117,17 +140,26 @@ impl GrpcTransport {
 impl Connection {
     /// Returns the channel for a call if it exists and is still usable, and its index. A cancelled call deliberately leaves
     /// `unanswered_since` set.
-    fn usable_channel(&mut self, lane: RaftTrafficClass) -> Result<(Option<Channel>, usize), TransportError> {
+    fn usable_channel(
+        &mut self,
+        lane: RaftTrafficClass,
+    ) -> Result<(Option<Channel>, usize), TransportError> {
         let now = Instant::now();
         if self.not_before.is_some_and(|not_before| now < not_before) {
-            return Err(TransportError::Unreachable("waiting to reconnect".to_owned()));
+            return Err(TransportError::Unreachable(
+                "waiting to reconnect".to_owned(),
+            ));
         }
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
             self.channels = [None, None];
             self.unanswered_since = Some(now);
         }
-        let index = if lane == RaftTrafficClass::Urgent { self.pair.choose(now) } else { 0 };
+        let index = if lane == RaftTrafficClass::Urgent {
+            self.pair.choose(now)
+        } else {
+            0
+        };
         Ok((self.channels[index].clone(), index))
     }
 
@@ -167,21 +199,35 @@ impl Transport for GrpcTransport {
         let (mut client, index) = self.client(to, RaftTrafficClass::Snapshot).await?;
         let opening = Part::Opening(snapshot.opening);
         let content = snapshot.content;
-        let pieces = (0..content.len()).step_by(PIECE_BYTES_MAX).map(move |offset| {
-            let data = content.slice(offset..content.len().min(offset + PIECE_BYTES_MAX));
-            Part::Piece(pb::SnapshotPiece { offset: offset as u64, crc: crc32c::crc32c(&data), data })
-        });
+        let pieces = (0..content.len())
+            .step_by(PIECE_BYTES_MAX)
+            .map(move |offset| {
+                let data = content.slice(offset..content.len().min(offset + PIECE_BYTES_MAX));
+                Part::Piece(pb::SnapshotPiece {
+                    offset: offset as u64,
+                    crc: crc32c::crc32c(&data),
+                    data,
+                })
+            });
         let parts = std::iter::once(opening)
             .chain(pieces)
             .map(|part| pb::InstallSnapshotRequest { part: Some(part) });
         let mut request = Request::new(tokio_stream::iter(parts));
         request.set_timeout(ttl);
-        self.record_result(to, RaftTrafficClass::Snapshot, index, client.install_snapshot(request).await)
+        self.record_result(
+            to,
+            RaftTrafficClass::Snapshot,
+            index,
+            client.install_snapshot(request).await,
+        )
     }
 }
 
 fn error_of(status: &Status) -> TransportError {
-    let generation = status.metadata().get(GENERATION).and_then(|number| number.to_str().ok()?.parse().ok());
+    let generation = status
+        .metadata()
+        .get(GENERATION)
+        .and_then(|number| number.to_str().ok()?.parse().ok());
     if let Some(generation) = generation {
         return TransportError::OtherGeneration(Generation(generation));
     }

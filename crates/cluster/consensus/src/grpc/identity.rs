@@ -34,8 +34,12 @@ impl PeerIdentity {
     pub fn from_certificate(certificate: &[u8]) -> Result<Self, PeerIdentityError> {
         let (_, certificate) =
             X509Certificate::from_der(certificate).map_err(|_| PeerIdentityError::Unreadable)?;
-        let names = certificate.subject_alternative_name().map_err(|_| PeerIdentityError::Unreadable)?;
-        let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+        let names = certificate
+            .subject_alternative_name()
+            .map_err(|_| PeerIdentityError::Unreadable)?;
+        let names = names
+            .map(|names| names.value.general_names.as_slice())
+            .unwrap_or_default();
         let mut nodes = names.iter().filter_map(|name| match name {
             GeneralName::URI(uri) => uri.parse::<Self>().ok(),
             _ => None,
@@ -47,8 +51,12 @@ impl PeerIdentity {
     }
 
     /// Extracts the identity of a TLS peer from the result of `tonic::Request::peer_certs`.
-    pub fn from_peer_certs(certificates: Option<&[CertificateDer<'_>]>) -> Result<Self, PeerIdentityError> {
-        let own = certificates.and_then(<[_]>::first).ok_or(PeerIdentityError::Missing)?;
+    pub fn from_peer_certs(
+        certificates: Option<&[CertificateDer<'_>]>,
+    ) -> Result<Self, PeerIdentityError> {
+        let own = certificates
+            .and_then(<[_]>::first)
+            .ok_or(PeerIdentityError::Missing)?;
         Self::from_certificate(own)
     }
 }
@@ -71,7 +79,9 @@ impl PeerIdentityCache {
         &self,
         certificates: Option<&[CertificateDer<'_>]>,
     ) -> Result<PeerIdentity, PeerIdentityError> {
-        let own = certificates.and_then(<[_]>::first).ok_or(PeerIdentityError::Missing)?;
+        let own = certificates
+            .and_then(<[_]>::first)
+            .ok_or(PeerIdentityError::Missing)?;
         let mut known = self.0.lock();
         if let Some((_, identity)) = known.iter().find(|(certificate, _)| **certificate == **own) {
             return Ok(identity.clone());
@@ -94,14 +104,20 @@ impl fmt::Display for PeerIdentity {
 impl FromStr for PeerIdentity {
     type Err = PeerIdentityError;
     fn from_str(uri: &str) -> Result<Self, PeerIdentityError> {
-        let parts = uri.strip_prefix("twinsite://").and_then(|rest| rest.split_once("/node/"));
+        let parts = uri
+            .strip_prefix("twinsite://")
+            .and_then(|rest| rest.split_once("/node/"));
         let (cluster, node) = parts.ok_or(PeerIdentityError::NotOneNode)?;
         let identity = Self {
             cluster: ClusterName::new(cluster).map_err(|_| PeerIdentityError::NotOneNode)?,
             node: NodeId(node.parse().map_err(|_| PeerIdentityError::NotOneNode)?),
         };
         // One spelling only: `+7` and `007` are not node 7.
-        if identity.to_string() == uri { Ok(identity) } else { Err(PeerIdentityError::NotOneNode) }
+        if identity.to_string() == uri {
+            Ok(identity)
+        } else {
+            Err(PeerIdentityError::NotOneNode)
+        }
     }
 }
 
@@ -112,7 +128,13 @@ mod tests {
     #[test]
     fn an_identity_has_one_spelling() {
         let identity: PeerIdentity = "twinsite://demo/node/3".parse().unwrap();
-        assert_eq!(identity, PeerIdentity { cluster: ClusterName::new("demo").unwrap(), node: NodeId(3) });
+        assert_eq!(
+            identity,
+            PeerIdentity {
+                cluster: ClusterName::new("demo").unwrap(),
+                node: NodeId(3)
+            }
+        );
         assert_eq!(identity.to_string(), "twinsite://demo/node/3");
         for bad in [
             "twinsite://demo/node/+3",
@@ -125,8 +147,14 @@ mod tests {
         ] {
             assert!(bad.parse::<PeerIdentity>().is_err(), "{bad}");
         }
-        assert_eq!(PeerIdentity::from_certificate(b"no"), Err(PeerIdentityError::Unreadable));
-        assert_eq!(PeerIdentity::from_peer_certs(None), Err(PeerIdentityError::Missing));
+        assert_eq!(
+            PeerIdentity::from_certificate(b"no"),
+            Err(PeerIdentityError::Unreadable)
+        );
+        assert_eq!(
+            PeerIdentity::from_peer_certs(None),
+            Err(PeerIdentityError::Missing)
+        );
     }
 
     #[test]
@@ -149,8 +177,14 @@ mod tests {
         }
         assert_eq!(known.identify(None), Err(PeerIdentityError::Missing));
         assert_eq!(known.identify(Some(&[])), Err(PeerIdentityError::Missing));
-        assert_eq!(known.identify(Some(&[b"no".as_slice().into()])), Err(PeerIdentityError::Unreadable));
-        assert_eq!(known.identify(Some(&[named("http://demo")])), Err(PeerIdentityError::NotOneNode));
+        assert_eq!(
+            known.identify(Some(&[b"no".as_slice().into()])),
+            Err(PeerIdentityError::Unreadable)
+        );
+        assert_eq!(
+            known.identify(Some(&[named("http://demo")])),
+            Err(PeerIdentityError::NotOneNode)
+        );
         assert_eq!(count(), KNOWN_MAX);
     }
 }

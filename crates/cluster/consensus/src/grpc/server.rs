@@ -38,9 +38,13 @@ pub fn service<RT: AsyncRuntime>(
     inbound: InboundHandler<RT>,
     check: PeerCheck,
 ) -> RaftServiceServer<PeerService<RT>> {
-    RaftServiceServer::new(PeerService { inbound, check, known: PeerIdentityCache::new() })
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    RaftServiceServer::new(PeerService {
+        inbound,
+        check,
+        known: PeerIdentityCache::new(),
+    })
+    .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 type Certificates = Option<Arc<Vec<CertificateDer<'static>>>>;
@@ -56,9 +60,13 @@ impl<RT: AsyncRuntime> PeerService<RT> {
         match &self.check {
             PeerCheck::Nothing => Ok(()),
             PeerCheck::Certificate(cluster) => {
-                let certificates = certificates.as_ref().map(|certificates| certificates.as_slice());
+                let certificates = certificates
+                    .as_ref()
+                    .map(|certificates| certificates.as_slice());
                 match self.known.identify(certificates) {
-                    Ok(identity) if identity.cluster == *cluster && identity.node == claimed => Ok(()),
+                    Ok(identity) if identity.cluster == *cluster && identity.node == claimed => {
+                        Ok(())
+                    }
                     _ => Err(MessageRejection::OtherCertificate { claimed }),
                 }
             }
@@ -72,17 +80,27 @@ impl<RT: AsyncRuntime> PeerService<RT> {
     ) -> Result<SnapshotTransfer, Status> {
         let malformed = || status_of(&MessageRejection::Malformed);
         let first = parts.message().await?.and_then(|request| request.part);
-        let Some(Part::Opening(opening)) = first else { return Err(malformed()) };
+        let Some(Part::Opening(opening)) = first else {
+            return Err(malformed());
+        };
         // Authenticate before buffering any content.
-        self.authenticate(certificates, opening.header.as_ref()).map_err(|refused| status_of(&refused))?;
-        self.inbound.admit(opening.header.as_ref()).map_err(|refused| status_of(&refused))?;
-        let length = opening.snapshot.as_ref().map_or(0, |snapshot| snapshot.length);
+        self.authenticate(certificates, opening.header.as_ref())
+            .map_err(|refused| status_of(&refused))?;
+        self.inbound
+            .admit(opening.header.as_ref())
+            .map_err(|refused| status_of(&refused))?;
+        let length = opening
+            .snapshot
+            .as_ref()
+            .map_or(0, |snapshot| snapshot.length);
         if length > SNAPSHOT_BYTES_MAX as u64 {
             return Err(Status::resource_exhausted("the snapshot is too large"));
         }
         let mut content = BytesMut::new();
         while let Some(request) = parts.message().await? {
-            let Some(Part::Piece(piece)) = request.part else { return Err(malformed()) };
+            let Some(Part::Piece(piece)) = request.part else {
+                return Err(malformed());
+            };
             let fits = piece.data.len() <= PIECE_BYTES_MAX
                 && piece.offset == content.len() as u64
                 && (content.len() + piece.data.len()) as u64 <= length
@@ -93,7 +111,10 @@ impl<RT: AsyncRuntime> PeerService<RT> {
             content.extend_from_slice(&piece.data);
         }
         // The decoder verifies completeness against the length and checksum in the header.
-        Ok(SnapshotTransfer { opening, content: Bytes::from(content) })
+        Ok(SnapshotTransfer {
+            opening,
+            content: Bytes::from(content),
+        })
     }
 }
 
@@ -105,9 +126,12 @@ impl<RT: AsyncRuntime> RaftService for PeerService<RT> {
     ) -> Result<Response<pb::ExchangeResponse>, Status> {
         let certificates = request.peer_certs();
         let message = request.into_inner();
-        self.authenticate(&certificates, message.header.as_ref()).map_err(|refused| status_of(&refused))?;
+        self.authenticate(&certificates, message.header.as_ref())
+            .map_err(|refused| status_of(&refused))?;
         let answer = self.inbound.exchange(message).await;
-        answer.map(Response::new).map_err(|refused| status_of(&refused))
+        answer
+            .map(Response::new)
+            .map_err(|refused| status_of(&refused))
     }
 
     async fn install_snapshot(
@@ -117,7 +141,9 @@ impl<RT: AsyncRuntime> RaftService for PeerService<RT> {
         let certificates = request.peer_certs();
         let transfer = self.receive(&certificates, request.into_inner()).await?;
         let answer = self.inbound.install_snapshot(transfer).await;
-        answer.map(Response::new).map_err(|refused| status_of(&refused))
+        answer
+            .map(Response::new)
+            .map_err(|refused| status_of(&refused))
     }
 }
 

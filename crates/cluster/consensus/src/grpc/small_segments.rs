@@ -2,7 +2,10 @@
 //!
 //! A path may drop large packets without an ICMP error (an MTU black hole). Heartbeats then pass, but no TLS handshake
 //! does, so the next election would end the quorum. Either end's limit applies to both directions of a connection.
-#![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the real transport: real sockets have real time"
+)]
 
 use socket2::SockRef;
 use std::io;
@@ -16,7 +19,10 @@ const SEGMENT_BYTES_MAX: u32 = 1_220;
 const BACKLOG: u32 = 1_024;
 
 /// Connects with a limit on the segment size, in bytes.
-pub async fn connect_with_segment_size(address: SocketAddr, bytes_max: u32) -> io::Result<TcpStream> {
+pub async fn connect_with_segment_size(
+    address: SocketAddr,
+    bytes_max: u32,
+) -> io::Result<TcpStream> {
     let stream = socket(address, bytes_max)?.connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -31,7 +37,11 @@ pub fn listen_with_small_segments(address: SocketAddr) -> io::Result<TcpListener
 }
 
 fn socket(address: SocketAddr, bytes_max: u32) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     SockRef::from(&socket).set_tcp_mss(bytes_max)?;
     Ok(socket)
 }
@@ -41,7 +51,11 @@ pub(super) async fn connect_with_small_segments(
     address: SocketAddr,
     timeout: Duration,
 ) -> io::Result<TcpStream> {
-    tokio::time::timeout(timeout, connect_with_segment_size(address, SEGMENT_BYTES_MAX)).await?
+    tokio::time::timeout(
+        timeout,
+        connect_with_segment_size(address, SEGMENT_BYTES_MAX),
+    )
+    .await?
 }
 
 #[cfg(test)]
@@ -60,11 +74,15 @@ mod tests {
         let client = TcpStream::connect(address).await.unwrap();
         assert!(!is_small(&client) && !is_small(&ordinary.accept().await.unwrap().0));
 
-        let client = connect_with_small_segments(address, Duration::from_secs(10)).await.unwrap();
+        let client = connect_with_small_segments(address, Duration::from_secs(10))
+            .await
+            .unwrap();
         assert!(is_small(&client) && is_small(&ordinary.accept().await.unwrap().0));
 
         let limited = listen_with_small_segments(any_port).unwrap();
-        let client = TcpStream::connect(limited.local_addr().unwrap()).await.unwrap();
+        let client = TcpStream::connect(limited.local_addr().unwrap())
+            .await
+            .unwrap();
         assert!(is_small(&client) && is_small(&limited.accept().await.unwrap().0));
     }
 }

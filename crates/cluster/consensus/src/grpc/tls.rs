@@ -7,7 +7,9 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::net::SocketAddr;
@@ -47,8 +49,11 @@ impl PeerTls {
     pub fn from_pem(authority: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(authority) {
-            let certificate = certificate.map_err(|error| TlsError::Authority(error.to_string()))?;
-            roots.add(certificate).map_err(|error| TlsError::Authority(error.to_string()))?;
+            let certificate =
+                certificate.map_err(|error| TlsError::Authority(error.to_string()))?;
+            roots
+                .add(certificate)
+                .map_err(|error| TlsError::Authority(error.to_string()))?;
         }
         if roots.is_empty() {
             return Err(TlsError::Authority("there is none".to_owned()));
@@ -66,7 +71,9 @@ impl PeerTls {
     /// from the same authority.
     pub fn server(&self) -> ServerTlsConfig {
         let own = Identity::from_pem(&self.certificate, &self.key);
-        ServerTlsConfig::new().identity(own).client_ca_root(self.authority.clone())
+        ServerTlsConfig::new()
+            .identity(own)
+            .client_ca_root(self.authority.clone())
     }
 
     /// Returns these settings with a check of each peer's membership. Without it, no peer counts as excluded.
@@ -77,30 +84,50 @@ impl PeerTls {
 
     /// Returns a connector for an application protocol. The peer's certificate must come from the same authority,
     /// and name exactly that peer. The address is not checked, because addresses are translated and can change.
-    pub fn connector(&self, expected: PeerIdentity, protocol: &[u8]) -> Result<MemberConnector, TlsError> {
+    pub fn connector(
+        &self,
+        expected: PeerIdentity,
+        protocol: &[u8],
+    ) -> Result<MemberConnector, TlsError> {
         let own = |error: &dyn std::fmt::Display| TlsError::Own(error.to_string());
         let provider = twinsite_connector::crypto_provider();
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = PeerVerifier { roots: Arc::clone(&self.roots), algorithms, expected };
-        let chain = CertificateDer::pem_slice_iter(&self.certificate).collect::<Result<Vec<_>, _>>();
+        let verifier = PeerVerifier {
+            roots: Arc::clone(&self.roots),
+            algorithms,
+            expected,
+        };
+        let chain =
+            CertificateDer::pem_slice_iter(&self.certificate).collect::<Result<Vec<_>, _>>();
         let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| own(&error))?;
-        let mut config = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(CertificateClock))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| own(&error))?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_auth_cert(chain.map_err(|error| own(&error))?, key)
-            .map_err(|error| own(&error))?;
+        let mut config =
+            ClientConfig::builder_with_details(Arc::new(provider), Arc::new(CertificateClock))
+                .with_safe_default_protocol_versions()
+                .map_err(|error| own(&error))?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(verifier))
+                .with_client_auth_cert(chain.map_err(|error| own(&error))?, key)
+                .map_err(|error| own(&error))?;
         config.alpn_protocols = vec![protocol.to_vec()];
         let name = ServerName::try_from("peer.twinsite.invalid").map_err(|error| own(&error))?;
-        Ok(MemberConnector::new(Arc::new(config), name, self.membership.clone()))
+        Ok(MemberConnector::new(
+            Arc::new(config),
+            name,
+            self.membership.clone(),
+        ))
     }
 
     /// Returns a gRPC channel to a peer. It connects on demand, on the current runtime.
-    pub fn channel(&self, address: SocketAddr, expected: PeerIdentity) -> Result<Channel, TlsError> {
+    pub fn channel(
+        &self,
+        address: SocketAddr,
+        expected: PeerIdentity,
+    ) -> Result<Channel, TlsError> {
         let endpoint =
             MemberConnector::endpoint(address).map_err(|error| TlsError::Own(error.to_string()))?;
-        let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
+        let endpoint = endpoint
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE);
         let dial = move || connect_with_small_segments(address, CONNECT_TIMEOUT);
         Ok(self.connector(expected, b"h2")?.channel(&endpoint, dial))
     }

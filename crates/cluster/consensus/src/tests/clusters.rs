@@ -1,7 +1,8 @@
 //! Cluster behaviour: elections, commits, subscriptions and failures.
 
 use super::harness::{
-    Cluster, DEADLINE, Net, Node, options, proposal, timing, try_propose, wait_for, wait_for_request,
+    Cluster, DEADLINE, Net, Node, options, proposal, timing, try_propose, wait_for,
+    wait_for_request,
 };
 use crate::disk::{Disk, MemoryDisk};
 use crate::{ProposeError, ReadError, SubscriptionEnd, WaitError};
@@ -18,9 +19,15 @@ async fn three_nodes_commit_and_notify_subscribers_in_order() {
     assert_eq!(first.result, Ok(Effect::Done));
     assert!(second.revision > first.revision);
     for expected in [&first, &second] {
-        let change = tokio::time::timeout(DEADLINE, changes.next()).await.unwrap().unwrap();
+        let change = tokio::time::timeout(DEADLINE, changes.next())
+            .await
+            .unwrap()
+            .unwrap();
         assert!(change.revision > state.revision);
-        assert_eq!((change.revision, &change.events), (expected.revision, &expected.events));
+        assert_eq!(
+            (change.revision, &change.events),
+            (expected.revision, &expected.events)
+        );
         assert_eq!(change.state.revision, expected.revision);
     }
     cluster.wait_applied_on_all("two").await;
@@ -39,12 +46,29 @@ async fn a_repeated_request_is_recognised() {
 async fn a_follower_names_the_leader() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await.node();
-    let follower = cluster.nodes.values().find(|node| node.node() != leader).unwrap();
-    wait_for(follower, "a known leader", |status| status.leader == Some(leader)).await;
+    let follower = cluster
+        .nodes
+        .values()
+        .find(|node| node.node() != leader)
+        .unwrap();
+    wait_for(follower, "a known leader", |status| {
+        status.leader == Some(leader)
+    })
+    .await;
     let refused = try_propose(follower, "x").await.unwrap_err();
-    assert_eq!(refused, ProposeError::NotLeader { leader: Some(leader) });
+    assert_eq!(
+        refused,
+        ProposeError::NotLeader {
+            leader: Some(leader)
+        }
+    );
     assert!(refused.certainly_not_done());
-    assert_eq!(follower.read_index().await, Err(ReadError::NotLeader { leader: Some(leader) }));
+    assert_eq!(
+        follower.read_index().await,
+        Err(ReadError::NotLeader {
+            leader: Some(leader)
+        })
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,16 +90,24 @@ async fn the_death_of_the_leader_loses_nothing_acknowledged() {
 #[tokio::test(start_paused = true)]
 async fn a_prepared_node_participates_only_when_ready() {
     let (net, disk) = (Net::new(), Arc::new(MemoryDisk::new(1)));
-    let first = Node::start(options(1), Arc::clone(&disk) as Arc<dyn Disk>, net.end(1)).await.unwrap();
+    let first = Node::start(options(1), Arc::clone(&disk) as Arc<dyn Disk>, net.end(1))
+        .await
+        .unwrap();
     wait_for(&first, "taking part", |status| status.started).await;
-    first.initialize(&[(NodeId(1), "node-1".to_owned())].into()).await.unwrap();
+    first
+        .initialize(&[(NodeId(1), "node-1".to_owned())].into())
+        .await
+        .unwrap();
     wait_for(&first, "leading", |status| status.is_leader).await;
     first.shutdown().await;
 
     let second = Node::prepare(options(1), disk, net.end(1)).await.unwrap();
     tokio::time::sleep(4 * timing().election_max).await;
     assert!(!second.status().borrow().started);
-    assert_eq!(second.read_index().await, Err(ReadError::NotLeader { leader: None }));
+    assert_eq!(
+        second.read_index().await,
+        Err(ReadError::NotLeader { leader: None })
+    );
     second.set_ready();
     wait_for(&second, "leading", |status| status.is_leader).await;
 }
@@ -110,7 +142,12 @@ async fn an_isolated_leader_answers_no_read_and_commits_nothing() {
     cluster.propose_among("new", &others).await;
     // The old leader still believes it leads long after its successor's election, so no decision may depend on the flag.
     let refused = old.read_index().await.unwrap_err();
-    assert_eq!(refused, ReadError::NoQuorum, "is_leader: {}", old.status().borrow().is_leader);
+    assert_eq!(
+        refused,
+        ReadError::NoQuorum,
+        "is_leader: {}",
+        old.status().borrow().is_leader
+    );
     let refused = try_propose(&old, "lost").await.unwrap_err();
     assert_eq!(refused, ProposeError::LeaseNotYetHeld);
     cluster.net.cut(old.node().0, &others, false);
@@ -132,7 +169,10 @@ async fn a_command_caught_in_a_change_of_leader_has_an_unknown_outcome() {
     });
     cluster.propose_among("winner", &others).await;
     cluster.net.cut(old.node().0, &others, false);
-    let outcome = tokio::time::timeout(DEADLINE, caught).await.unwrap().unwrap();
+    let outcome = tokio::time::timeout(DEADLINE, caught)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(outcome.unwrap_err(), ProposeError::OutcomeUnknown);
 }
 
@@ -159,7 +199,9 @@ async fn a_lagging_subscriber_gets_an_error_and_can_resubscribe() {
     for request in 0..10 {
         cluster.propose(&format!("r{request}")).await;
     }
-    let SubscriptionEnd::Lagged(lagged) = changes.next().await.unwrap_err() else { panic!("not lagged") };
+    let SubscriptionEnd::Lagged(lagged) = changes.next().await.unwrap_err() else {
+        panic!("not lagged")
+    };
     assert_eq!(lagged.missed, 6);
     let (state, mut changes) = cluster.nodes[&1].subscribe();
     assert!(super::harness::has_applied(&cluster.nodes[&1], "r9"));
@@ -199,7 +241,10 @@ async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let term = leader.status().borrow().term;
-    leader.propose_in_term(term, &proposal("in-its-term")).await.unwrap();
+    leader
+        .propose_in_term(term, &proposal("in-its-term"))
+        .await
+        .unwrap();
     let other = NodeId(leader.node().0 % 3 + 1);
     leader.transfer_leadership(other).await.unwrap();
     let between = cluster.leader().await;
@@ -207,7 +252,10 @@ async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
     between.transfer_leadership(leader.node()).await.unwrap();
     assert_eq!(cluster.leader().await.node(), leader.node());
     let late = leader.propose_in_term(term, &proposal("late")).await;
-    assert!(matches!(late, Err(ProposeError::NotLeader { .. })), "{late:?}");
+    assert!(
+        matches!(late, Err(ProposeError::NotLeader { .. })),
+        "{late:?}"
+    );
     assert!(!super::harness::has_applied(&leader, "late"));
 }
 
@@ -220,13 +268,19 @@ async fn a_log_of_large_entries_is_replaced_by_a_snapshot() {
     for number in 0..20 {
         let mut large = proposal(&format!("large-{number}"));
         let reason = "x".repeat(crate::log_limit::LOG_BYTES_MAX / 16);
-        large.command = twinsite_model::Command::Pause { until: large.at.plus(DEADLINE), reason };
+        large.command = twinsite_model::Command::Pause {
+            until: large.at.plus(DEADLINE),
+            reason,
+        };
         while let Err(error) = cluster.leader().await.propose(&large).await {
             assert!(error.retryable(), "{error}");
         }
     }
     for node in cluster.nodes.values() {
-        wait_for(node, "a purged log", |status| status.purged.is_some_and(|index| index.0 >= 16)).await;
+        wait_for(node, "a purged log", |status| {
+            status.purged.is_some_and(|index| index.0 >= 16)
+        })
+        .await;
     }
     wait_for_request(&cluster.boot(absent).await, "large-19").await;
 }

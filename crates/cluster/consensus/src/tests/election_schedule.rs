@@ -56,7 +56,9 @@ async fn a_voter_waits_for_the_new_leaders_first_heartbeat() {
     })
     .await;
     let (leader, others) = leader_and_followers(&cluster).await;
-    let slow = |slow| [MessageKind::Heartbeat, MessageKind::Append].map(|kind| cluster.net.block(kind, slow));
+    let slow = |slow| {
+        [MessageKind::Heartbeat, MessageKind::Append].map(|kind| cluster.net.block(kind, slow))
+    };
     slow(true);
     cluster.net.detach(leader);
     let elected = &cluster.nodes[&others[0]];
@@ -69,7 +71,10 @@ async fn a_voter_waits_for_the_new_leaders_first_heartbeat() {
     cluster.net.cut(others[0], &others[1..], false);
     tokio::time::sleep(2 * ELECTION_MAX).await;
     let status = elected.status().borrow().clone();
-    assert!(status.is_leader && status.term == term, "elected in term {term}, and now: {status:?}");
+    assert!(
+        status.is_leader && status.term == term,
+        "elected in term {term}, and now: {status:?}"
+    );
 }
 
 /// A candidate may be rejected because others received a later heartbeat. It retries long before openraft's
@@ -90,7 +95,11 @@ async fn a_rejected_candidate_retries() {
     cluster.net.cut(leader, &others, true);
     let wait_for_pre_vote = async || {
         let deadline = tokio::time::Instant::now() + DEADLINE;
-        while !cluster.net.sent().contains(&(others[0], others[1], MessageKind::PreVote)) {
+        while !cluster
+            .net
+            .sent()
+            .contains(&(others[0], others[1], MessageKind::PreVote))
+        {
             assert!(tokio::time::Instant::now() < deadline, "it never asked");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -98,7 +107,11 @@ async fn a_rejected_candidate_retries() {
     };
     let first = wait_for_pre_vote().await;
     let second = wait_for_pre_vote().await;
-    assert!(second - first < ELECTION_MIN / 2, "again after {:?}", second - first);
+    assert!(
+        second - first < ELECTION_MIN / 2,
+        "again after {:?}",
+        second - first
+    );
     cluster.net.block(MessageKind::PreVote, false);
     cluster.leader_among(&others).await;
 }

@@ -3,15 +3,20 @@
 use super::harness::{Cluster, DEADLINE, Node, has_applied, timing, wait_for_request};
 use crate::disk::{self, Disk, DiskWrite, MemoryDisk};
 use crate::{
-    FoundingPlan, LogHistory, MessageRejection, PeerConflict, RaftOptions, RaftStartError, RaftStopReason,
-    recover_disk, without_history,
+    FoundingPlan, LogHistory, MessageRejection, PeerConflict, RaftOptions, RaftStartError,
+    RaftStopReason, recover_disk, without_history,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::{Generation, NodeId};
 
 fn plan() -> FoundingPlan {
-    let voters = (1..=3).map(|node| (NodeId(node), format!("node-{node}"))).collect();
-    FoundingPlan { voters, others: BTreeMap::new() }
+    let voters = (1..=3)
+        .map(|node| (NodeId(node), format!("node-{node}")))
+        .collect();
+    FoundingPlan {
+        voters,
+        others: BTreeMap::new(),
+    }
 }
 
 fn first_founds(options: &mut RaftOptions) {
@@ -41,7 +46,9 @@ async fn found_again(cluster: &mut Cluster) {
 /// Turns the data of a stopped node into that of a program that records no founding.
 async fn remove_history(disk: &MemoryDisk) {
     let peers = without_history(&disk.load().unwrap().peers.unwrap());
-    disk::write(disk, vec![DiskWrite::Peers(peers)]).await.unwrap();
+    disk::write(disk, vec![DiskWrite::Peers(peers)])
+        .await
+        .unwrap();
 }
 
 async fn wait_for_conflict(node: &Node, peer: u64, conflict: PeerConflict) {
@@ -50,11 +57,15 @@ async fn wait_for_conflict(node: &Node, peer: u64, conflict: PeerConflict) {
             tokio::time::sleep(timing().heartbeat).await;
         }
     };
-    tokio::time::timeout(DEADLINE, found).await.expect("the conflict is not recorded");
+    tokio::time::timeout(DEADLINE, found)
+        .await
+        .expect("the conflict is not recorded");
 }
 
 async fn stop_reason(node: &Node) -> RaftStopReason {
-    tokio::time::timeout(DEADLINE, node.stopped()).await.expect("the node continues")
+    tokio::time::timeout(DEADLINE, node.stopped())
+        .await
+        .expect("the node continues")
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,7 +78,10 @@ async fn a_founder_that_a_peer_knows_with_another_disk_stops_permanently() {
         assert_eq!(stop_reason(&founder).await, reason);
         wait_for_conflict(&cluster.nodes[&2], 1, PeerConflict::OtherDisk).await;
         cluster.stop(1).await;
-        assert_eq!(cluster.launch(1).await.err(), Some(RaftStartError::Stopped(reason)));
+        assert_eq!(
+            cluster.launch(1).await.err(),
+            Some(RaftStartError::Stopped(reason))
+        );
         let third = cluster.boot(3).await;
         wait_for_request(&third, "old").await;
     }
@@ -81,7 +95,10 @@ async fn a_founder_waits_for_a_majority() {
     tokio::time::sleep(4 * timing().election_max).await;
     assert_eq!(founder.history(), LogHistory::Empty);
     cluster.net.cut(1, &[2], false);
-    assert_eq!(stop_reason(&founder).await, RaftStopReason::LostDisk { peer: NodeId(2) });
+    assert_eq!(
+        stop_reason(&founder).await,
+        RaftStopReason::LostDisk { peer: NodeId(2) }
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,7 +106,10 @@ async fn a_founder_joins_the_history_of_a_peer_that_never_met_it() {
     for is_older in [false, true] {
         let mut cluster = Cluster::without_nodes(first_founds);
         let second = cluster.boot(2).await;
-        second.initialize(&[(NodeId(2), "node-2".to_owned())].into()).await.unwrap();
+        second
+            .initialize(&[(NodeId(2), "node-2".to_owned())].into())
+            .await
+            .unwrap();
         cluster.propose("old").await;
         cluster.net.set_older(2, is_older);
         cluster.boot(3).await;
@@ -113,14 +133,21 @@ async fn a_second_history_never_mixes_and_the_minority_stops() {
         cluster.net.cut(1, &[2, 3], true);
         let second = cluster.launch(2).await.unwrap();
         tokio::time::sleep(4 * timing().election_max).await;
-        assert!(second.read_index().await.is_err() && cluster.nodes[&3].read_index().await.is_err());
+        assert!(
+            second.read_index().await.is_err() && cluster.nodes[&3].read_index().await.is_err()
+        );
         assert_eq!(second.status().borrow().stopped, None);
-        let call = cluster.nodes[&3].inbound().admit_caller(&second.header(NodeId(3)));
+        let call = cluster.nodes[&3]
+            .inbound()
+            .admit_caller(&second.header(NodeId(3)));
         assert_eq!(call, Err(MessageRejection::OtherHistory(NodeId(2))));
 
         cluster.net.cut(1, &[2, 3], false);
         let peers = vec![NodeId(1), NodeId(3)];
-        assert_eq!(stop_reason(&second).await, RaftStopReason::OtherHistory { peers });
+        assert_eq!(
+            stop_reason(&second).await,
+            RaftStopReason::OtherHistory { peers }
+        );
         assert!(!has_applied(&second, "new"));
         cluster.propose_among("later", &[1, 3]).await;
         for node in [1, 3] {
@@ -136,11 +163,16 @@ async fn a_recovery_chooses_the_first_history() {
     let second = cluster.launch(2).await.unwrap();
     stop_reason(&second).await;
     cluster.stop(2).await;
-    recover_disk(&cluster.disks[&2], NodeId(2), Generation(2)).await.unwrap();
+    recover_disk(&cluster.disks[&2], NodeId(2), Generation(2))
+        .await
+        .unwrap();
     let second = cluster.boot(2).await;
     cluster.propose_among("later", &[2]).await;
     assert!(has_applied(&second, "old") && !has_applied(&second, "new"));
-    assert!(matches!(stop_reason(&cluster.nodes[&1]).await, RaftStopReason::Superseded { .. }));
+    assert!(matches!(
+        stop_reason(&cluster.nodes[&1]).await,
+        RaftStopReason::Superseded { .. }
+    ));
 }
 
 #[tokio::test(start_paused = true)]
@@ -169,7 +201,10 @@ async fn a_stray_node_that_knows_all_former_disks_stops_no_member() {
             cluster.boot(node).await;
         }
         let stray = cluster.launch(2).await.unwrap();
-        assert!(matches!(stop_reason(&stray).await, RaftStopReason::OtherHistory { .. }));
+        assert!(matches!(
+            stop_reason(&stray).await,
+            RaftStopReason::OtherHistory { .. }
+        ));
         cluster.propose_among("later", &[1, 3]).await;
     }
 }
@@ -213,7 +248,9 @@ async fn a_late_founder_begins_no_second_history() {
         cluster.launch(1).await.unwrap();
         cluster.propose("first").await;
         cluster.wait_applied_on_all("first").await;
-        let LogHistory::Founded(founding) = cluster.nodes[&1].history() else { panic!("no founding") };
+        let LogHistory::Founded(founding) = cluster.nodes[&1].history() else {
+            panic!("no founding")
+        };
         founders.insert(founding.node.0);
         for node in 1..=3 {
             cluster.stop(node).await;

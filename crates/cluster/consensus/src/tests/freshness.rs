@@ -42,7 +42,10 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
         async move { leader.read_index().await }
     });
     let mut held = cluster.net.held.subscribe();
-    tokio::time::timeout(DEADLINE, held.wait_for(|held| *held >= before + 2)).await.unwrap().unwrap();
+    tokio::time::timeout(DEADLINE, held.wait_for(|held| *held >= before + 2))
+        .await
+        .unwrap()
+        .unwrap();
 
     // Drop every *new* heartbeat, so that only the held responses can arrive.
     cluster.net.block(MessageKind::Heartbeat, true);
@@ -54,9 +57,16 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     leader.raft().with_raft_state(|_| ()).await.unwrap();
     cluster.net.hold_answers.send_replace(false);
 
-    let early = tokio::time::timeout(DEADLINE, early).await.unwrap().unwrap();
+    let early = tokio::time::timeout(DEADLINE, early)
+        .await
+        .unwrap()
+        .unwrap();
     let late = tokio::time::timeout(DEADLINE, late).await.unwrap();
-    assert_eq!(late, Err(ReadError::NoQuorum), "no heartbeat that followed the read was answered");
+    assert_eq!(
+        late,
+        Err(ReadError::NoQuorum),
+        "no heartbeat that followed the read was answered"
+    );
     cluster.net.block(MessageKind::Heartbeat, false);
     cluster.net.block(MessageKind::Append, false);
     early.is_ok()
@@ -71,8 +81,9 @@ async fn every_read_sends_heartbeats_of_its_own() {
         cluster.net.sent();
         leader.read_index().await.unwrap();
         let sent = cluster.net.sent();
-        let beats =
-            sent.iter().filter(|(from, _, kind)| *from == leader.node().0 && *kind == MessageKind::Heartbeat);
+        let beats = sent
+            .iter()
+            .filter(|(from, _, kind)| *from == leader.node().0 && *kind == MessageKind::Heartbeat);
         assert!(beats.count() >= 1, "{sent:?}");
     }
 }
@@ -92,6 +103,11 @@ async fn concurrent_reads_share_heartbeats() {
     for read in reads {
         read.await.unwrap().unwrap();
     }
-    let beats = cluster.net.sent().iter().filter(|(_, _, kind)| *kind == MessageKind::Heartbeat).count();
+    let beats = cluster
+        .net
+        .sent()
+        .iter()
+        .filter(|(_, _, kind)| *kind == MessageKind::Heartbeat)
+        .count();
     assert!(beats < 400, "{beats} heartbeats for 200 reads by 2 peers");
 }

@@ -20,7 +20,12 @@ pub(crate) type Node = Consensus<TokioRuntime>;
 /// Returns the timings of a cluster on the paused clock, or of a single node.
 pub(crate) fn timing() -> Timing {
     let ms = Duration::from_millis;
-    Timing { heartbeat: ms(40), election_min: ms(200), election_max: ms(400), ..Timing::of(Profile::Wan) }
+    Timing {
+        heartbeat: ms(40),
+        election_min: ms(200),
+        election_max: ms(400),
+        ..Timing::of(Profile::Wan)
+    }
 }
 
 /// Timeout for every expected event. It is generous, because a failure shows as a hang.
@@ -32,7 +37,10 @@ pub(crate) fn cluster_name() -> ClusterName {
 
 pub(crate) fn options(node: u64) -> RaftOptions {
     let start_delay = Duration::from_millis(1);
-    RaftOptions { start_delay, ..RaftOptions::new(cluster_name(), NodeId(node), timing()) }
+    RaftOptions {
+        start_delay,
+        ..RaftOptions::new(cluster_name(), NodeId(node), timing())
+    }
 }
 
 /// Kind of a message, for tests that block only some kinds.
@@ -78,7 +86,10 @@ impl Net {
     }
 
     pub(crate) fn end(&self, from: u64) -> MemoryTransport {
-        MemoryTransport { net: self.clone(), from }
+        MemoryTransport {
+            net: self.clone(),
+            from,
+        }
     }
 
     pub(crate) fn attach(&self, node: &Node) {
@@ -115,7 +126,9 @@ impl Net {
 
     fn translate(&self, header: &mut Option<pb::Header>) {
         let older = &self.links.lock().older;
-        if let Some(header) = header.as_mut().filter(|it| older.contains(&it.from) || older.contains(&it.to))
+        if let Some(header) = header
+            .as_mut()
+            .filter(|it| older.contains(&it.from) || older.contains(&it.to))
         {
             (header.history, header.recipient_disk) = (None, None);
         }
@@ -212,7 +225,9 @@ impl Transport for MemoryTransport {
         snapshot: SnapshotTransfer,
         _: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
-        let inbound = self.net.reach(self.from, to.node.0, MessageKind::Snapshot)?;
+        let inbound = self
+            .net
+            .reach(self.from, to.node.0, MessageKind::Snapshot)?;
         let answer = inbound.install_snapshot(snapshot).await?;
         self.net.answer(self.from, to.node.0)?;
         Ok(answer)
@@ -229,7 +244,12 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn without_nodes(adjust: fn(&mut RaftOptions)) -> Self {
-        Self { net: Net::new(), nodes: BTreeMap::new(), disks: BTreeMap::new(), adjust }
+        Self {
+            net: Net::new(),
+            nodes: BTreeMap::new(),
+            disks: BTreeMap::new(),
+            adjust,
+        }
     }
 
     pub(crate) async fn start(size: u64) -> Self {
@@ -242,7 +262,9 @@ impl Cluster {
         for node in 1..=size {
             cluster.boot(node).await;
         }
-        let members = (1..=size).map(|node| (NodeId(node), format!("node-{node}"))).collect();
+        let members = (1..=size)
+            .map(|node| (NodeId(node), format!("node-{node}")))
+            .collect();
         cluster.nodes[&1].initialize(&members).await.unwrap();
         cluster.leader().await;
         cluster
@@ -257,7 +279,11 @@ impl Cluster {
 
     /// Like `boot`, but does not wait until the node participates.
     pub(crate) async fn launch(&mut self, node: u64) -> Result<Node, crate::RaftStartError> {
-        let disk = self.disks.entry(node).or_insert_with(|| MemoryDisk::new(1000 + node)).clone();
+        let disk = self
+            .disks
+            .entry(node)
+            .or_insert_with(|| MemoryDisk::new(1000 + node))
+            .clone();
         let mut options = options(node);
         (self.adjust)(&mut options);
         let disk: Arc<dyn Disk> = Arc::new(disk);
@@ -277,12 +303,17 @@ impl Cluster {
 
     /// Returns all nodes except `node`.
     pub(crate) fn others(&self, node: u64) -> Vec<u64> {
-        self.nodes.keys().copied().filter(|other| *other != node).collect()
+        self.nodes
+            .keys()
+            .copied()
+            .filter(|other| *other != node)
+            .collect()
     }
 
     /// Waits for a leader that can commit, and returns it.
     pub(crate) async fn leader(&self) -> Node {
-        self.leader_among(&self.nodes.keys().copied().collect::<Vec<_>>()).await
+        self.leader_among(&self.nodes.keys().copied().collect::<Vec<_>>())
+            .await
     }
 
     pub(crate) async fn leader_among(&self, nodes: &[u64]) -> Node {
@@ -297,12 +328,15 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(DEADLINE, looking).await.expect("no leader in time")
+        tokio::time::timeout(DEADLINE, looking)
+            .await
+            .expect("no leader in time")
     }
 
     /// Proposes on the current leader, and retries until the command is applied.
     pub(crate) async fn propose(&self, request: &str) -> ApplyResult {
-        self.propose_among(request, &self.nodes.keys().copied().collect::<Vec<_>>()).await
+        self.propose_among(request, &self.nodes.keys().copied().collect::<Vec<_>>())
+            .await
     }
 
     pub(crate) async fn propose_among(&self, request: &str, nodes: &[u64]) -> ApplyResult {
@@ -316,7 +350,9 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(DEADLINE, trying).await.expect("no commit in time")
+        tokio::time::timeout(DEADLINE, trying)
+            .await
+            .expect("no commit in time")
     }
 
     /// Waits until every node has applied the request.
@@ -335,12 +371,17 @@ pub(crate) fn proposal(request: &str) -> Proposal {
         request: RequestId::new(request),
         expected_revision: None,
         preconditions: Vec::new(),
-        command: Command::Pause { until: WallTime(1_700_000_100_000), reason: request.into() },
+        command: Command::Pause {
+            until: WallTime(1_700_000_100_000),
+            reason: request.into(),
+        },
     }
 }
 
 pub(crate) fn has_applied(node: &Node, request: &str) -> bool {
-    node.state().request(&RequestId::new(request).unwrap()).is_some()
+    node.state()
+        .request(&RequestId::new(request).unwrap())
+        .is_some()
 }
 
 pub(crate) async fn wait_for_request(node: &Node, request: &str) {
@@ -359,7 +400,12 @@ pub(crate) async fn wait_for(node: &Node, what: &str, wanted: impl Fn(&crate::Ra
     let mut status = node.status();
     let waiting = status.wait_for(|status| wanted(status));
     let came = tokio::time::timeout(DEADLINE, waiting).await.is_ok();
-    assert!(came, "node {}: {what} never came; it is {:?}", node.node(), *node.status().borrow());
+    assert!(
+        came,
+        "node {}: {what} never came; it is {:?}",
+        node.node(),
+        *node.status().borrow()
+    );
 }
 
 /// Repeats a call until it succeeds. It sleeps in between, because a paused clock advances only while all tasks wait.

@@ -21,7 +21,9 @@ where
             }
         }
     };
-    tokio::time::timeout(DEADLINE, trying).await.expect("no change in time")
+    tokio::time::timeout(DEADLINE, trying)
+        .await
+        .expect("no change in time")
 }
 
 /// Starts three voters and a learner. Returns the cluster and its leader.
@@ -30,7 +32,9 @@ async fn with_a_learner() -> (Cluster, Node) {
     cluster.propose("before").await;
     cluster.boot(4).await;
     let leader = cluster.leader_among(&[1, 2, 3]).await;
-    retry(|| leader.add_learner(NodeId(4), "node-4")).await.unwrap();
+    retry(|| leader.add_learner(NodeId(4), "node-4"))
+        .await
+        .unwrap();
     wait_for_request(&cluster.nodes[&4], "before").await;
     (cluster, leader)
 }
@@ -38,16 +42,29 @@ async fn with_a_learner() -> (Cluster, Node) {
 #[tokio::test(start_paused = true)]
 async fn a_node_is_added_promoted_and_permanently_removed() {
     let (cluster, leader) = with_a_learner().await;
-    let role = |status: &crate::RaftStatus| status.members.get(&NodeId(4)).map(|member| member.role);
+    let role =
+        |status: &crate::RaftStatus| status.members.get(&NodeId(4)).map(|member| member.role);
     assert_eq!(role(&leader.status().borrow()), Some(MemberRole::Learner));
-    assert_eq!(leader.add_learner(NodeId(4), "node-4").await, Err(MembershipError::AlreadyMember(NodeId(4))));
+    assert_eq!(
+        leader.add_learner(NodeId(4), "node-4").await,
+        Err(MembershipError::AlreadyMember(NodeId(4)))
+    );
 
     retry(|| leader.promote(NodeId(4))).await.unwrap();
-    wait_for(&leader, "four voters", |status| status.voters().count() == 4 && !status.is_changing).await;
+    wait_for(&leader, "four voters", |status| {
+        status.voters().count() == 4 && !status.is_changing
+    })
+    .await;
     retry(|| leader.remove(NodeId(4))).await.unwrap();
     wait_for(&leader, "three members", |status| status.members.len() == 3).await;
-    assert_eq!(leader.add_learner(NodeId(4), "node-4").await, Err(MembershipError::Retired(NodeId(4))));
-    assert_eq!(leader.promote(NodeId(9)).await, Err(MembershipError::NotMember(NodeId(9))));
+    assert_eq!(
+        leader.add_learner(NodeId(4), "node-4").await,
+        Err(MembershipError::Retired(NodeId(4)))
+    );
+    assert_eq!(
+        leader.promote(NodeId(9)).await,
+        Err(MembershipError::NotMember(NodeId(9)))
+    );
     cluster.propose_among("after", &[1, 2, 3]).await;
 }
 
@@ -58,13 +75,25 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let spec =
-        twinsite_model::spec::from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
+        twinsite_model::spec::from_toml(include_str!("../../../../../deploy/example/cluster.toml"))
+            .unwrap();
     let retired = leader.node();
     for (request, command) in [
-        ("spec", Command::ApplySpec { spec: Arc::new(spec) }),
+        (
+            "spec",
+            Command::ApplySpec {
+                spec: Arc::new(spec),
+            },
+        ),
         ("removal", Command::RetireNode { node: retired }),
     ] {
-        let applied = leader.propose(&Proposal { command, ..proposal(request) }).await.unwrap();
+        let applied = leader
+            .propose(&Proposal {
+                command,
+                ..proposal(request)
+            })
+            .await
+            .unwrap();
         assert!(applied.result.is_ok(), "{applied:?}");
     }
     cluster.wait_applied_on_all("removal").await;
@@ -72,7 +101,11 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
     let term = leader.status().borrow().term;
     leader.read_index().await.unwrap();
     leader.propose(&proposal("after")).await.unwrap();
-    assert_eq!(leader.status().borrow().term, term, "the others went on without it");
+    assert_eq!(
+        leader.status().borrow().term,
+        term,
+        "the others went on without it"
+    );
 
     // After the membership change, the node is rejected.
     let other = cluster.others(retired.0)[0];
@@ -88,7 +121,10 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
         disk: 1000 + retired.0,
         ..pb::Header::default()
     };
-    assert_eq!(next.inbound().admit(Some(&header)), Err(MessageRejection::Retired(retired)));
+    assert_eq!(
+        next.inbound().admit(Some(&header)),
+        Err(MessageRejection::Retired(retired))
+    );
     cluster.stop(retired.0).await;
     cluster.propose("at last").await;
 }
@@ -117,19 +153,33 @@ async fn only_a_member_initialises_the_cluster_and_only_once() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[&1];
     let others = BTreeMap::from([(NodeId(2), "node-2".to_owned())]);
-    assert_eq!(node.initialize(&others).await, Err(MembershipError::NotAmongMembers));
+    assert_eq!(
+        node.initialize(&others).await,
+        Err(MembershipError::NotAmongMembers)
+    );
     let again = BTreeMap::from([(NodeId(1), "node-1".to_owned())]);
-    assert_eq!(node.initialize(&again).await, Err(MembershipError::AlreadyInitialised));
-    assert_eq!(node.remove(NodeId(1)).await, Err(MembershipError::LastVoter));
+    assert_eq!(
+        node.initialize(&again).await,
+        Err(MembershipError::AlreadyInitialised)
+    );
+    assert_eq!(
+        node.remove(NodeId(1)).await,
+        Err(MembershipError::LastVoter)
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_address_can_change() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    retry(|| leader.change_address(NodeId(2), "elsewhere-2")).await.unwrap();
+    retry(|| leader.change_address(NodeId(2), "elsewhere-2"))
+        .await
+        .unwrap();
     wait_for(&cluster.nodes[&3], "the address", |status| {
-        status.members.get(&NodeId(2)).is_some_and(|member| member.address == "elsewhere-2")
+        status
+            .members
+            .get(&NodeId(2))
+            .is_some_and(|member| member.address == "elsewhere-2")
     })
     .await;
     cluster.propose("after").await;
@@ -149,13 +199,22 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
         cluster.propose(&format!("r{request}")).await;
     }
     let leader = cluster.leader().await;
-    wait_for(&leader, "a purged log", |status| status.purged.is_some_and(|purged| purged.0 > 50)).await;
+    wait_for(&leader, "a purged log", |status| {
+        status.purged.is_some_and(|purged| purged.0 > 50)
+    })
+    .await;
     cluster.net.sent();
     let node = cluster.boot(behind).await;
     let (_, mut changes) = node.subscribe();
     wait_for_request(&node, "r99").await;
-    let change = tokio::time::timeout(DEADLINE, changes.next()).await.unwrap().unwrap();
-    assert!(change.skipped && change.events.is_empty(), "a snapshot skips revisions and reports that");
+    let change = tokio::time::timeout(DEADLINE, changes.next())
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(
+        change.skipped && change.events.is_empty(),
+        "a snapshot skips revisions and reports that"
+    );
     let snapshots = cluster
         .net
         .sent()
@@ -170,10 +229,18 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
 #[tokio::test(start_paused = true)]
 async fn a_change_that_was_left_half_done_can_be_finished() {
     let (cluster, leader) = with_a_learner().await;
-    retry(|| leader.begin_joint_promotion(NodeId(4))).await.unwrap();
+    retry(|| leader.begin_joint_promotion(NodeId(4)))
+        .await
+        .unwrap();
     cluster.propose("between").await;
-    assert!(leader.status().borrow().is_changing, "no node takes the second step unasked");
+    assert!(
+        leader.status().borrow().is_changing,
+        "no node takes the second step unasked"
+    );
     retry(|| leader.finish_change()).await.unwrap();
-    wait_for(&leader, "four voters", |status| status.voters().count() == 4 && !status.is_changing).await;
+    wait_for(&leader, "four voters", |status| {
+        status.voters().count() == 4 && !status.is_changing
+    })
+    .await;
     cluster.propose("after").await;
 }

@@ -2,8 +2,12 @@
 
 use super::harness::{Net, Node, options, proposal, timing, until_ok, wait_for};
 use super::storage::{initialise_single, single};
-use crate::disk::{Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority};
-use crate::raft_types::{Address, Entry, Membership, Payload, SnapshotMeta, StoredMembership, log_id};
+use crate::disk::{
+    Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority,
+};
+use crate::raft_types::{
+    Address, Entry, Membership, Payload, SnapshotMeta, StoredMembership, log_id,
+};
 use crate::{LogIndex, SnapshotTransfer, pb, wire};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -66,9 +70,15 @@ async fn a_command_is_acknowledged_only_when_it_is_on_disk() {
 /// entries, and the leader never sends them again. They must therefore be on disk by then.
 #[tokio::test(start_paused = true)]
 async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
-    let (net, disk, stalled) = (Net::new(), MemoryDisk::new(2), Arc::new(StallControl::default()));
+    let (net, disk, stalled) = (
+        Net::new(),
+        MemoryDisk::new(2),
+        Arc::new(StallControl::default()),
+    );
     let stalling = StallingDisk(disk.clone(), Arc::clone(&stalled));
-    let node = Node::start(options(2), Arc::new(stalling), net.end(2)).await.unwrap();
+    let node = Node::start(options(2), Arc::new(stalling), net.end(2))
+        .await
+        .unwrap();
     wait_for(&node, "taking part", |status| status.started).await;
     let inbound = node.inbound();
     let header = || pb::Header {
@@ -82,31 +92,54 @@ async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
     };
     let members = BTreeMap::from([(1, Address("node-1".into())), (2, Address("node-2".into()))]);
     let members = Membership::new(vec![BTreeSet::from([1, 2])], members).unwrap();
-    let vote = pb::Vote { term: 1, node: 1, committed: true };
+    let vote = pb::Vote {
+        term: 1,
+        node: 1,
+        committed: true,
+    };
     let append = |from: u64, through: u64| {
         let payload = |index| match index {
             0 => Payload::Membership(members.clone()),
             _ => Payload::Blank,
         };
-        let entry = |index| wire::from_entry(&Entry { log_id: log_id(1, index), payload: payload(index) });
+        let entry = |index| {
+            wire::from_entry(&Entry {
+                log_id: log_id(1, index),
+                payload: payload(index),
+            })
+        };
         let append = pb::Append {
             vote: Some(vote),
-            previous: from.checked_sub(1).map(|index| wire::from_log_id(&log_id(1, index))),
+            previous: from
+                .checked_sub(1)
+                .map(|index| wire::from_log_id(&log_id(1, index))),
             entries: (from..=through).map(entry).collect(),
             committed: Some(wire::from_log_id(&log_id(1, through))),
         };
         let body = Some(pb::exchange_request::Body::Append(append));
-        let (inbound, message) = (inbound.clone(), pb::ExchangeRequest { header: Some(header()), body });
+        let (inbound, message) = (
+            inbound.clone(),
+            pb::ExchangeRequest {
+                header: Some(header()),
+                body,
+            },
+        );
         async move { inbound.exchange(message).await }
     };
     append(0, 1).await.unwrap();
     stalled.begin();
     let late = tokio::spawn(append(2, 3));
-    wait_for(&node, "entries in memory", |status| status.last_log == Some(LogIndex(3))).await;
+    wait_for(&node, "entries in memory", |status| {
+        status.last_log == Some(LogIndex(3))
+    })
+    .await;
 
     let content = Bytes::from_static(b"never read");
     let stored = StoredMembership::new(Some(log_id(1, 0)), members.clone());
-    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 3)), last_membership: stored };
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 3)),
+        last_membership: stored,
+    };
     let opening = pb::SnapshotOpening {
         header: Some(header()),
         vote: Some(vote),
@@ -118,5 +151,11 @@ async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
     stalled.end(&disk);
     installed.await.unwrap();
     late.await.unwrap().unwrap();
-    assert!(disk.load().unwrap().log.iter().any(|(index, _)| *index == 3));
+    assert!(
+        disk.load()
+            .unwrap()
+            .log
+            .iter()
+            .any(|(index, _)| *index == 3)
+    );
 }

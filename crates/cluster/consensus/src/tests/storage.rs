@@ -5,7 +5,8 @@ use super::harness::{
 };
 use crate::changes::StateBroadcast;
 use crate::disk::{
-    self, Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, MemoryDisk, RedbDisk, WritePriority,
+    self, Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, MemoryDisk, RedbDisk,
+    WritePriority,
 };
 use crate::log_store::LogStore;
 use crate::raft_types::Types;
@@ -24,7 +25,12 @@ use tempfile::TempDir;
 use twinsite_model::{ClusterName, Format, Generation, NodeId};
 
 pub(crate) fn identity(node: u64) -> DiskIdentity {
-    DiskIdentity { cluster: cluster_name(), node: NodeId(node), new_disk: 77, new_generation: Generation(1) }
+    DiskIdentity {
+        cluster: cluster_name(),
+        node: NodeId(node),
+        new_disk: 77,
+        new_generation: Generation(1),
+    }
 }
 
 fn open(directory: &Path) -> Result<RedbDisk, DiskError> {
@@ -38,11 +44,16 @@ fn contents(directory: &Path) -> Result<DiskContents, DiskError> {
 struct Builder;
 
 impl StoreBuilder<Types<TokioRuntime>, LogStore, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types<TokioRuntime>>> {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types<TokioRuntime>>> {
         let directory = TempDir::new().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(open(directory.path()).unwrap());
         let contents = disk.load().unwrap();
-        let published = Arc::new(StateBroadcast::new(16, twinsite_membership::MembershipCheck::default()));
+        let published = Arc::new(StateBroadcast::new(
+            16,
+            twinsite_membership::MembershipCheck::default(),
+        ));
         let log = LogStore::new(Arc::clone(&disk), Arc::clone(&published), &contents).unwrap();
         let machine = StateMachine::new(published, disk, None, Format::NEWEST).unwrap();
         Ok((directory, log, machine))
@@ -58,17 +69,39 @@ async fn openrafts_own_storage_suite_passes() {
 async fn fill(disk: &dyn Disk, entries: u64) {
     for index in 0..entries {
         let bytes = format!("entry {index} ").repeat(10).into_bytes();
-        disk::write(disk, vec![DiskWrite::Entry { index, bytes }]).await.unwrap();
+        disk::write(disk, vec![DiskWrite::Entry { index, bytes }])
+            .await
+            .unwrap();
     }
-    let snapshot = DiskWrite::Snapshot { header: b"header".to_vec(), content: vec![5; 100_000].into() };
-    disk::write(disk, vec![snapshot, DiskWrite::Vote(b"vote".to_vec())]).await.unwrap();
-    let purge = vec![DiskWrite::PurgeThrough(entries / 4), DiskWrite::Purged(b"purged".to_vec())];
-    disk::write(disk, purge).await.unwrap();
-    disk::write(disk, vec![DiskWrite::TruncateFrom(entries - 3), DiskWrite::Generation(Generation(2))])
+    let snapshot = DiskWrite::Snapshot {
+        header: b"header".to_vec(),
+        content: vec![5; 100_000].into(),
+    };
+    disk::write(disk, vec![snapshot, DiskWrite::Vote(b"vote".to_vec())])
         .await
         .unwrap();
-    disk::write(disk, vec![DiskWrite::Peers(b"peers".to_vec())]).await.unwrap();
-    disk.submit(vec![DiskWrite::Committed(b"committed".to_vec())], WritePriority::Eventually, Box::new(drop));
+    let purge = vec![
+        DiskWrite::PurgeThrough(entries / 4),
+        DiskWrite::Purged(b"purged".to_vec()),
+    ];
+    disk::write(disk, purge).await.unwrap();
+    disk::write(
+        disk,
+        vec![
+            DiskWrite::TruncateFrom(entries - 3),
+            DiskWrite::Generation(Generation(2)),
+        ],
+    )
+    .await
+    .unwrap();
+    disk::write(disk, vec![DiskWrite::Peers(b"peers".to_vec())])
+        .await
+        .unwrap();
+    disk.submit(
+        vec![DiskWrite::Committed(b"committed".to_vec())],
+        WritePriority::Eventually,
+        Box::new(drop),
+    );
 }
 
 #[tokio::test]
@@ -77,7 +110,11 @@ async fn written_data_reads_back_equal_to_the_model() {
     let disk = open(directory.path()).unwrap();
     assert_eq!(
         disk.load().unwrap(),
-        DiskContents { disk: 77, generation: Generation(1), ..DiskContents::default() }
+        DiskContents {
+            disk: 77,
+            generation: Generation(1),
+            ..DiskContents::default()
+        }
     );
     fill(&disk, 40).await;
     disk.close();
@@ -94,22 +131,46 @@ async fn a_closed_disk_rejects_writes() {
     let directory = TempDir::new().unwrap();
     let disk = open(directory.path()).unwrap();
     disk.close();
-    assert_eq!(disk::write(&disk, vec![DiskWrite::Vote(vec![1])]).await, Err(DiskError::Closed));
+    assert_eq!(
+        disk::write(&disk, vec![DiskWrite::Vote(vec![1])]).await,
+        Err(DiskError::Closed)
+    );
 }
 
 #[test]
 fn a_directory_in_use_of_another_node_or_cluster_is_refused() {
     let directory = TempDir::new().unwrap();
     let first = open(directory.path()).unwrap();
-    assert!(matches!(open(directory.path()), Err(DiskError::Locked { .. })));
+    assert!(matches!(
+        open(directory.path()),
+        Err(DiskError::Locked { .. })
+    ));
     first.close();
     assert!(open(directory.path()).is_ok());
 
-    let other = RedbDisk::open(directory.path(), &identity(2)).err().unwrap();
-    assert!(matches!(other, DiskError::OtherNode { found: NodeId(1), expected: NodeId(2), .. }), "{other}");
-    let cluster = DiskIdentity { cluster: ClusterName::new("other").unwrap(), ..identity(1) };
+    let other = RedbDisk::open(directory.path(), &identity(2))
+        .err()
+        .unwrap();
+    assert!(
+        matches!(
+            other,
+            DiskError::OtherNode {
+                found: NodeId(1),
+                expected: NodeId(2),
+                ..
+            }
+        ),
+        "{other}"
+    );
+    let cluster = DiskIdentity {
+        cluster: ClusterName::new("other").unwrap(),
+        ..identity(1)
+    };
     let other = RedbDisk::open(directory.path(), &cluster).err().unwrap();
-    assert!(matches!(&other, DiskError::OtherCluster { found, .. } if found == "test"), "{other}");
+    assert!(
+        matches!(&other, DiskError::OtherCluster { found, .. } if found == "test"),
+        "{other}"
+    );
     assert!(!other.to_string().contains('\n'));
     // The rejected opens left the directory intact.
     assert!(open(directory.path()).is_ok());
@@ -135,7 +196,17 @@ fn a_directory_of_a_newer_version_is_refused() {
     open(directory.path()).unwrap().close();
     RedbDisk::set_format_for_test(directory.path(), disk::FORMAT + 1);
     let newer = open(directory.path()).err().unwrap();
-    assert!(matches!(newer, DiskError::NewerFormat { found: 2, newest: 1, .. }), "{newer}");
+    assert!(
+        matches!(
+            newer,
+            DiskError::NewerFormat {
+                found: 2,
+                newest: 1,
+                ..
+            }
+        ),
+        "{newer}"
+    );
 }
 
 #[tokio::test]
@@ -146,7 +217,10 @@ async fn a_missing_database_or_watermark_counts_as_damage() {
         fill(&disk, 8).await;
         disk.close();
         std::fs::remove_file(directory.path().join(missing)).unwrap();
-        assert!(matches!(contents(directory.path()), Err(DiskError::Damaged { .. })), "{missing}");
+        assert!(
+            matches!(contents(directory.path()), Err(DiskError::Damaged { .. })),
+            "{missing}"
+        );
     }
 }
 
@@ -163,8 +237,15 @@ async fn an_unreadable_database_is_kept_and_an_unformatted_one_replaced() {
     bytes.truncate(bytes.len() / 2);
     bytes[0] ^= 0xff;
     std::fs::write(&file, &bytes).unwrap();
-    assert!(matches!(contents(directory.path()), Err(DiskError::Damaged { .. })));
-    assert_eq!(std::fs::read(&file).unwrap(), bytes, "a possibly unique copy was changed");
+    assert!(matches!(
+        contents(directory.path()),
+        Err(DiskError::Damaged { .. })
+    ));
+    assert_eq!(
+        std::fs::read(&file).unwrap(),
+        bytes,
+        "a possibly unique copy was changed"
+    );
 
     for never_begun in [Vec::new(), vec![0; 4_096]] {
         std::fs::write(&file, never_begun).unwrap();
@@ -180,11 +261,16 @@ async fn an_older_copy_of_the_database_is_refused() {
     fill(&disk, 8).await;
     let file = directory.path().join(RedbDisk::FILE);
     let old = std::fs::read(&file).unwrap();
-    disk::write(&disk, vec![DiskWrite::Vote(b"newer".to_vec())]).await.unwrap();
+    disk::write(&disk, vec![DiskWrite::Vote(b"newer".to_vec())])
+        .await
+        .unwrap();
     disk.close();
     std::fs::write(&file, old).unwrap();
     let refused = contents(directory.path()).unwrap_err();
-    assert!(matches!(&refused, DiskError::Damaged { what, .. } if what.contains("newest")), "{refused}");
+    assert!(
+        matches!(&refused, DiskError::Damaged { what, .. } if what.contains("newest")),
+        "{refused}"
+    );
 }
 
 /// Flips single bytes in a data directory, both after a clean close and after a crash. Each flip must be
@@ -194,7 +280,9 @@ async fn a_flipped_byte_is_never_silent() {
     let directory = TempDir::new().unwrap();
     let disk = open(directory.path()).unwrap();
     fill(&disk, 60).await;
-    disk::write(&disk, vec![DiskWrite::Vote(b"last vote".to_vec())]).await.unwrap();
+    disk::write(&disk, vec![DiskWrite::Vote(b"last vote".to_vec())])
+        .await
+        .unwrap();
     let read = |name: &str| std::fs::read(directory.path().join(name)).unwrap();
     let crashed = [read(RedbDisk::FILE), read(RedbDisk::WATERMARK_FILE)];
     disk.close();
@@ -212,15 +300,23 @@ async fn a_flipped_byte_is_never_silent() {
             .map(|flips| {
                 let (flips, image, expected) = (flips.to_vec(), image.clone(), expected.clone());
                 std::thread::spawn(move || {
-                    let outcomes = flips.iter().map(|flip| flip_one(&image, *flip, &expected, kind));
+                    let outcomes = flips
+                        .iter()
+                        .map(|flip| flip_one(&image, *flip, &expected, kind));
                     outcomes.filter(|refused| *refused).count()
                 })
             })
             .collect();
         tried += flips.len();
-        refused += workers.into_iter().map(|worker| worker.join().unwrap()).sum::<usize>();
+        refused += workers
+            .into_iter()
+            .map(|worker| worker.join().unwrap())
+            .sum::<usize>();
     }
-    assert!(refused > tried / 20, "only {refused} of {tried} flips were noticed: the sweep misses the data");
+    assert!(
+        refused > tried / 20,
+        "only {refused} of {tried} flips were noticed: the sweep misses the data"
+    );
 }
 
 /// (file, offset, mask)
@@ -228,20 +324,33 @@ type Flip = (usize, usize, u8);
 
 fn flips_of(image: &[Vec<u8>; 2], count: &str, random: &mut fastrand::Rng) -> Vec<Flip> {
     if count == "all" {
-        return (0..2).flat_map(|file| (0..image[file].len()).map(move |at| (file, at, 0x40))).collect();
+        return (0..2)
+            .flat_map(|file| (0..image[file].len()).map(move |at| (file, at, 0x40)))
+            .collect();
     }
     let count: usize = count.parse().expect("TWINSITE_FLIPS is a number or `all`");
     // The header selects the current commit, so its first bytes are always tested.
     let header = (0..16).flat_map(|at| [1, 2, 4, 0x40].map(|mask| (0, at, mask)));
     let watermark = [0, 8, 64, 72].map(|at| (1, at, 0x10));
     let sampled = (0..count).map(|_| (0, random.usize(..image[0].len()), 1 << random.u8(..8)));
-    header.chain(watermark).chain(sampled.collect::<Vec<_>>()).collect()
+    header
+        .chain(watermark)
+        .chain(sampled.collect::<Vec<_>>())
+        .collect()
 }
 
 /// Returns whether the flip was detected. Panics on silent corruption.
-fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &DiskContents, kind: &str) -> bool {
+fn flip_one(
+    image: &[Vec<u8>; 2],
+    (file, at, mask): Flip,
+    expected: &DiskContents,
+    kind: &str,
+) -> bool {
     let directory = TempDir::new().unwrap();
-    for (index, name) in [RedbDisk::FILE, RedbDisk::WATERMARK_FILE].into_iter().enumerate() {
+    for (index, name) in [RedbDisk::FILE, RedbDisk::WATERMARK_FILE]
+        .into_iter()
+        .enumerate()
+    {
         let mut bytes = image[index].clone();
         if index == file {
             bytes[at] ^= mask;
@@ -252,8 +361,14 @@ fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &DiskContent
         Err(_) => true,
         Ok(found) => {
             // `committed` is written lazily, so the crash may have come first.
-            let found = DiskContents { committed: expected.committed.clone(), ..found };
-            assert!(found == *expected, "silent damage: {kind}, file {file}, byte {at}, mask {mask:#x}");
+            let found = DiskContents {
+                committed: expected.committed.clone(),
+                ..found
+            };
+            assert!(
+                found == *expected,
+                "silent damage: {kind}, file {file}, byte {at}, mask {mask:#x}"
+            );
             false
         }
     }
@@ -301,9 +416,19 @@ impl StorageBackend for FaultyFile {
 fn open_faulty(directory: &Path, left: &Arc<AtomicI64>, synced: &Arc<Mutex<Vec<u8>>>) -> RedbDisk {
     RedbDisk::open_with_backend(directory, &identity(1), |path| {
         let mut file = std::fs::File::options();
-        let file = file.read(true).write(true).create(true).truncate(false).open(path).unwrap();
+        let file = file
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)
+            .unwrap();
         let file = redb::backends::FileBackend::new(file);
-        Ok(FaultyFile { file, left: Arc::clone(left), synced: Arc::clone(synced) })
+        Ok(FaultyFile {
+            file,
+            left: Arc::clone(left),
+            synced: Arc::clone(synced),
+        })
     })
     .unwrap()
 }
@@ -312,27 +437,38 @@ pub(crate) async fn single(disk: Arc<dyn Disk>) -> Node {
     let net = Net::new();
     let end: MemoryTransport = net.end(1);
     // A real disk may be slow, and a proposal that times out would look like a failed write.
-    let options = RaftOptions { propose_timeout: DEADLINE, read_timeout: DEADLINE, ..options(1) };
+    let options = RaftOptions {
+        propose_timeout: DEADLINE,
+        read_timeout: DEADLINE,
+        ..options(1)
+    };
     let node = Node::start(options, disk, end).await.unwrap();
     net.attach(&node);
     node
 }
 
 pub(crate) async fn initialise_single(node: &Node) {
-    node.initialize(&BTreeMap::from([(NodeId(1), "node-1".to_owned())])).await.unwrap();
+    node.initialize(&BTreeMap::from([(NodeId(1), "node-1".to_owned())]))
+        .await
+        .unwrap();
     wait_for(node, "leadership", |status| status.is_leader).await;
 }
 
 #[tokio::test]
 async fn a_power_failure_loses_no_acknowledged_command() {
     let (directory, synced) = (TempDir::new().unwrap(), Arc::default());
-    let disk = open_faulty(directory.path(), &Arc::new(AtomicI64::new(i64::MAX)), &synced);
+    let disk = open_faulty(
+        directory.path(),
+        &Arc::new(AtomicI64::new(i64::MAX)),
+        &synced,
+    );
     // A running node never syncs the watermark.
     let watermark = std::fs::read(directory.path().join(RedbDisk::WATERMARK_FILE)).unwrap();
     let node = single(Arc::new(disk)).await;
     initialise_single(&node).await;
     for request in 0..5 {
-        let applied = until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
+        let applied =
+            until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
         let database = synced.lock().clone();
 
         let remains = TempDir::new().unwrap();
@@ -340,7 +476,11 @@ async fn a_power_failure_loses_no_acknowledged_command() {
         std::fs::write(remains.path().join(RedbDisk::WATERMARK_FILE), &watermark).unwrap();
         let found = contents(remains.path()).unwrap();
         let indexes: Vec<_> = found.log.iter().map(|(index, _)| *index).collect();
-        assert_eq!(indexes, (0..=applied.revision.0).collect::<Vec<_>>(), "an acknowledged entry is lost");
+        assert_eq!(
+            indexes,
+            (0..=applied.revision.0).collect::<Vec<_>>(),
+            "an acknowledged entry is lost"
+        );
         assert!(found.vote.is_some(), "the vote is lost");
     }
     node.shutdown().await;
@@ -351,7 +491,12 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
     for room in [100_000, 400_000, 1_000_000] {
         let directory = TempDir::new().unwrap();
         let left = Arc::new(AtomicI64::new(i64::MAX));
-        let node = single(Arc::new(open_faulty(directory.path(), &left, &Arc::default()))).await;
+        let node = single(Arc::new(open_faulty(
+            directory.path(),
+            &left,
+            &Arc::default(),
+        )))
+        .await;
         initialise_single(&node).await;
         left.store(room, Ordering::SeqCst);
         let mut acknowledged = Vec::new();
@@ -364,7 +509,10 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
                 Err(error) => assert!(error.retryable(), "{error}"),
             }
         };
-        assert!(matches!(&stopped, RaftStopReason::Disk(DiskError::Full { .. })), "{stopped}");
+        assert!(
+            matches!(&stopped, RaftStopReason::Disk(DiskError::Full { .. })),
+            "{stopped}"
+        );
         assert!(!acknowledged.is_empty());
         let refused = node.read_index().await.unwrap_err();
         assert!(!refused.retryable(), "{refused}");
@@ -373,9 +521,14 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
 
         let node = single(Arc::new(open(directory.path()).unwrap())).await;
         wait_for(&node, "leadership", |status| status.is_leader).await;
-        node.wait_applied(until_ok(async || node.read_index().await).await, DEADLINE).await.unwrap();
+        node.wait_applied(until_ok(async || node.read_index().await).await, DEADLINE)
+            .await
+            .unwrap();
         for request in &acknowledged {
-            assert!(super::harness::has_applied(&node, request), "{request} is lost");
+            assert!(
+                super::harness::has_applied(&node, request),
+                "{request} is lost"
+            );
         }
         node.shutdown().await;
     }
@@ -398,7 +551,10 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
         let index = until_ok(async || node.read_index().await).await;
         node.wait_applied(index, DEADLINE).await.unwrap();
         for request in 0..start * 50 {
-            assert!(super::harness::has_applied(&node, &format!("r{request}")), "start {start}: r{request}");
+            assert!(
+                super::harness::has_applied(&node, &format!("r{request}")),
+                "start {start}: r{request}"
+            );
         }
         for request in start * 50..(start + 1) * 50 {
             until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
@@ -407,15 +563,27 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
         node.shutdown().await;
     }
     let kept = contents(directory.path()).unwrap();
-    assert!(kept.log.len() < 100 && kept.snapshot.is_some(), "{} entries", kept.log.len());
+    assert!(
+        kept.log.len() < 100 && kept.snapshot.is_some(),
+        "{} entries",
+        kept.log.len()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_is_recovered_on_its_directory_and_only_there() {
     let directory = TempDir::new().unwrap();
     let (name, survivor) = (cluster_name(), NodeId(1));
-    let missing = crate::recover(directory.path(), &name, survivor, Generation(2)).await.unwrap_err();
-    assert!(matches!(missing, crate::RecoveryError::Disk(DiskError::Missing { .. })), "{missing}");
+    let missing = crate::recover(directory.path(), &name, survivor, Generation(2))
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(
+            missing,
+            crate::RecoveryError::Disk(DiskError::Missing { .. })
+        ),
+        "{missing}"
+    );
 
     let node = single(Arc::new(open(directory.path()).unwrap())).await;
     node.initialize(&BTreeMap::from([
@@ -425,18 +593,44 @@ async fn a_survivor_is_recovered_on_its_directory_and_only_there() {
     ]))
     .await
     .unwrap();
-    let running = crate::recover(directory.path(), &name, survivor, Generation(2)).await.unwrap_err();
-    assert!(matches!(running, crate::RecoveryError::Disk(DiskError::Locked { .. })), "{running}");
+    let running = crate::recover(directory.path(), &name, survivor, Generation(2))
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(
+            running,
+            crate::RecoveryError::Disk(DiskError::Locked { .. })
+        ),
+        "{running}"
+    );
     node.shutdown().await;
     drop(node);
 
     let other = ClusterName::new("other").unwrap();
-    assert!(crate::recover(directory.path(), &other, survivor, Generation(2)).await.is_err());
-    assert!(crate::recover(directory.path(), &name, NodeId(2), Generation(2)).await.is_err());
-    let recovered = crate::recover(directory.path(), &name, survivor, Generation(5)).await.unwrap();
-    assert_eq!((recovered.lost, recovered.generation), (vec![NodeId(2), NodeId(3)], Generation(5)));
-    let again = crate::recover(directory.path(), &name, survivor, Generation(5)).await.unwrap_err();
-    assert!(matches!(again, crate::RecoveryError::GenerationNotNewer { .. }), "{again}");
+    assert!(
+        crate::recover(directory.path(), &other, survivor, Generation(2))
+            .await
+            .is_err()
+    );
+    assert!(
+        crate::recover(directory.path(), &name, NodeId(2), Generation(2))
+            .await
+            .is_err()
+    );
+    let recovered = crate::recover(directory.path(), &name, survivor, Generation(5))
+        .await
+        .unwrap();
+    assert_eq!(
+        (recovered.lost, recovered.generation),
+        (vec![NodeId(2), NodeId(3)], Generation(5))
+    );
+    let again = crate::recover(directory.path(), &name, survivor, Generation(5))
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(again, crate::RecoveryError::GenerationNotNewer { .. }),
+        "{again}"
+    );
 
     let node = single(Arc::new(open(directory.path()).unwrap())).await;
     wait_for(&node, "leadership", |status| status.is_leader).await;
@@ -452,7 +646,10 @@ async fn a_leader_whose_disk_fails_gives_up() {
     cluster.propose("before").await;
     let leader = cluster.leader().await;
     let broken = leader.node().0;
-    cluster.disks[&broken].fail(Some(DiskError::Io { path: "/x".into(), why: "broken".into() }));
+    cluster.disks[&broken].fail(Some(DiskError::Io {
+        path: "/x".into(),
+        why: "broken".into(),
+    }));
     let failed = leader.propose(&proposal("lost or not")).await;
     assert!(failed.is_err(), "{failed:?}");
     assert!(matches!(leader.stopped().await, RaftStopReason::Disk(_)));
@@ -464,8 +661,15 @@ async fn a_leader_whose_disk_fails_gives_up() {
 async fn a_node_can_be_shut_down_before_it_takes_part() {
     let mut late = options(1);
     late.start_delay = std::time::Duration::from_mins(1);
-    let node = Node::start(late, Arc::new(MemoryDisk::new(1)), Net::new().end(1)).await.unwrap();
-    tokio::time::timeout(DEADLINE, node.shutdown()).await.unwrap();
+    let node = Node::start(late, Arc::new(MemoryDisk::new(1)), Net::new().end(1))
+        .await
+        .unwrap();
+    tokio::time::timeout(DEADLINE, node.shutdown())
+        .await
+        .unwrap();
     assert_eq!(node.stopped().await, RaftStopReason::Shutdown);
-    assert!(!node.propose(&proposal("x")).await.unwrap_err().retryable() || !node.status().borrow().started);
+    assert!(
+        !node.propose(&proposal("x")).await.unwrap_err().retryable()
+            || !node.status().borrow().started
+    );
 }

@@ -30,14 +30,24 @@ async fn the_leader_stays_and_the_next_election_is_as_quick_as_the_new_timing() 
     let stopped_at = Instant::now();
     cluster.stop(leader.node().0).await;
     cluster.leader().await;
-    assert!(stopped_at.elapsed() < timing().election_max, "{:?}", stopped_at.elapsed());
+    assert!(
+        stopped_at.elapsed() < timing().election_max,
+        "{:?}",
+        stopped_at.elapsed()
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_impossible_timing_changes_nothing() {
     let cluster = Cluster::start(1).await;
     let node = cluster.leader().await;
-    assert!(node.set_timing(Timing { election_min: timing().election_max, ..timing() }).is_err());
+    assert!(
+        node.set_timing(Timing {
+            election_min: timing().election_max,
+            ..timing()
+        })
+        .is_err()
+    );
     cluster.propose("still running").await;
     assert_eq!(node.timing(), timing());
 }

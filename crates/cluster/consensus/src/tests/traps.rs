@@ -1,17 +1,17 @@
 //! One test for each known trap of openraft 0.10.2. `OVERVIEW.md` lists the countermeasures.
 
 use super::harness::{
-    Cluster, DEADLINE, MemoryTransport, MessageKind, Net, Node, options, proposal, timing, until_ok,
-    wait_for, wait_for_request,
+    Cluster, DEADLINE, MemoryTransport, MessageKind, Net, Node, options, proposal, timing,
+    until_ok, wait_for, wait_for_request,
 };
 use super::storage::{initialise_single, single};
 use crate::disk::{self, Disk, DiskWrite, MemoryDisk};
 use crate::pb;
 use crate::raft_types::{Command as RaftCommand, Entry, Payload, log_id};
 use crate::{
-    Consensus, ElectionBias, MessageRejection, RaftDestination, RaftOptions, RaftStartError, RaftStopReason,
-    RaftTrafficClass, SnapshotTransfer, TokioRuntime, TransferError, Transport, TransportError, recover_disk,
-    wire,
+    Consensus, ElectionBias, MessageRejection, RaftDestination, RaftOptions, RaftStartError,
+    RaftStopReason, RaftTrafficClass, SnapshotTransfer, TokioRuntime, TransferError, Transport,
+    TransportError, recover_disk, wire,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,9 @@ async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
     late.start_delay = RaftOptions::new(late.cluster.clone(), NodeId(1), timing()).start_delay;
     assert_eq!(late.start_delay, timing().election_max);
     let began = Instant::now();
-    let node = Node::start(late, Arc::new(MemoryDisk::new(1)), net.end(1)).await.unwrap();
+    let node = Node::start(late, Arc::new(MemoryDisk::new(1)), net.end(1))
+        .await
+        .unwrap();
     let inbound = node.inbound();
     let ask = || pb::ExchangeRequest {
         header: Some(pb::Header {
@@ -39,12 +41,19 @@ async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
             ..pb::Header::default()
         }),
         body: Some(pb::exchange_request::Body::Vote(pb::Ballot {
-            vote: Some(pb::Vote { term: 5, node: 2, committed: false }),
+            vote: Some(pb::Vote {
+                term: 5,
+                node: 2,
+                committed: false,
+            }),
             last: None,
             transfer: false,
         })),
     };
-    assert_eq!(inbound.exchange(ask()).await.unwrap_err(), MessageRejection::NotTakingPart);
+    assert_eq!(
+        inbound.exchange(ask()).await.unwrap_err(),
+        MessageRejection::NotTakingPart
+    );
     wait_for(&node, "taking part", |status| status.started).await;
     assert!(began.elapsed() >= timing().election_max);
     assert!(inbound.exchange(ask()).await.is_ok());
@@ -76,7 +85,10 @@ async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
     cluster.net.cut(to.0, &cluster.others(to.0), true);
     // On the paused clock, the last response would otherwise count as a new one.
     tokio::time::sleep(Duration::from_millis(1)).await;
-    assert_eq!(leader.transfer_leadership(to).await, Err(TransferError::Unreachable(to)));
+    assert_eq!(
+        leader.transfer_leadership(to).await,
+        Err(TransferError::Unreachable(to))
+    );
     assert!(leader.status().borrow().is_leader);
     cluster.net.cut(to.0, &cluster.others(to.0), false);
     wait_for_request(&cluster.nodes[&to.0], "ready").await;
@@ -86,19 +98,31 @@ async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
     let leader = cluster.leader().await;
     let to = NodeId(leader.node().0 % 3 + 1);
     let began = Instant::now();
-    assert_eq!(leader.transfer_leadership(to).await, Err(TransferError::Failed(to)));
+    assert_eq!(
+        leader.transfer_leadership(to).await,
+        Err(TransferError::Failed(to))
+    );
     cluster.propose("after the hole").await;
     let bound = 6 * timing().election_max;
     assert!(began.elapsed() < bound, "{:?}", began.elapsed());
-    assert_eq!(leader.transfer_leadership(NodeId(9)).await.unwrap_err().retryable(), leader_moved(&leader));
+    assert_eq!(
+        leader
+            .transfer_leadership(NodeId(9))
+            .await
+            .unwrap_err()
+            .retryable(),
+        leader_moved(&leader)
+    );
 }
 
 /// A leaving leader still transfers to a slow voter, so that must not count as unreachable.
 #[tokio::test(start_paused = true)]
 async fn trap_3_a_distant_voter_is_reachable_while_a_heartbeat_is_in_transit() {
     let round_trip = timing().election_min * 3 / 5;
-    let cluster =
-        Cluster::start_with(3, |options| options.timing.heartbeat = timing().election_min * 3 / 4).await;
+    let cluster = Cluster::start_with(3, |options| {
+        options.timing.heartbeat = timing().election_min * 3 / 4
+    })
+    .await;
     cluster.propose("ready").await;
     let leader = cluster.leader().await;
     let to = NodeId(leader.node().0 % 3 + 1);
@@ -106,7 +130,10 @@ async fn trap_3_a_distant_voter_is_reachable_while_a_heartbeat_is_in_transit() {
     for pause in 1..=20 {
         tokio::time::sleep(round_trip * pause / 20).await;
         let refused = leader.transfer_leadership(to).await;
-        assert!(matches!(refused, Err(TransferError::TooSlow { .. })), "{pause}: {refused:?}");
+        assert!(
+            matches!(refused, Err(TransferError::TooSlow { .. })),
+            "{pause}: {refused:?}"
+        );
     }
     leader.transfer_leadership_to_distant(to).await.unwrap();
 }
@@ -132,7 +159,11 @@ async fn trap_3_no_transfer_to_a_slow_target() {
     let refused = leader.transfer_leadership(to).await;
     assert_eq!(refused, Err(TransferError::TooSlow { node: to, timeout }));
     assert!(
-        cluster.net.sent().iter().all(|(_, _, kind)| *kind != MessageKind::Transfer),
+        cluster
+            .net
+            .sent()
+            .iter()
+            .all(|(_, _, kind)| *kind != MessageKind::Transfer),
         "no case was tried"
     );
     assert!(leader.status().borrow().is_leader);
@@ -177,19 +208,27 @@ async fn trap_4_a_hung_peer_does_not_block_the_others() {
     let mut nodes = Vec::new();
     for id in 1..=2 {
         let disk = Arc::new(MemoryDisk::new(id));
-        let node = Node::start(options(id), disk, HangingTransport(net.end(id))).await.unwrap();
+        let node = Node::start(options(id), disk, HangingTransport(net.end(id)))
+            .await
+            .unwrap();
         net.attach(&node);
         nodes.push(node);
     }
     for node in &nodes {
         wait_for(node, "taking part", |status| status.started).await;
     }
-    let members = (1..=3).map(|id| (NodeId(id), format!("node-{id}"))).collect();
+    let members = (1..=3)
+        .map(|id| (NodeId(id), format!("node-{id}")))
+        .collect();
     nodes[0].initialize(&members).await.unwrap();
     let committed = async {
         loop {
             for node in &nodes {
-                if node.propose(&proposal("past the hanging peer")).await.is_ok() {
+                if node
+                    .propose(&proposal("past the hanging peer"))
+                    .await
+                    .is_ok()
+                {
                     return node.read_index().await.unwrap();
                 }
             }
@@ -212,9 +251,15 @@ async fn trap_4_every_proposal_is_answered() {
         .collect();
     leader.shutdown().await;
     for proposal in proposals {
-        let answer = tokio::time::timeout(DEADLINE, proposal).await.expect("an answer").unwrap();
+        let answer = tokio::time::timeout(DEADLINE, proposal)
+            .await
+            .expect("an answer")
+            .unwrap();
         if let Err(error) = answer {
-            assert!(!matches!(error, crate::ProposeError::TooLarge { .. }), "{error}");
+            assert!(
+                !matches!(error, crate::ProposeError::TooLarge { .. }),
+                "{error}"
+            );
         }
     }
 }
@@ -230,8 +275,13 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
     cluster.stop(wiped).await;
     cluster.disks.insert(wiped, MemoryDisk::new(9_999));
     let node = cluster.launch(wiped).await.unwrap();
-    let reason = tokio::time::timeout(DEADLINE, node.stopped()).await.unwrap();
-    assert!(matches!(reason, RaftStopReason::LostDisk { .. }), "{reason}");
+    let reason = tokio::time::timeout(DEADLINE, node.stopped())
+        .await
+        .unwrap();
+    assert!(
+        matches!(reason, RaftStopReason::LostDisk { .. }),
+        "{reason}"
+    );
     let rest = cluster.others(wiped);
     cluster.propose_among("after", &rest).await;
 
@@ -249,12 +299,25 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
         }),
         body: None,
     });
-    assert_eq!(refused.await.unwrap_err(), MessageRejection::OtherDisk(NodeId(wiped)));
+    assert_eq!(
+        refused.await.unwrap_err(),
+        MessageRejection::OtherDisk(NodeId(wiped))
+    );
     cluster.net.cut(rest[0], &[rest[1]], true);
     let alone = cluster.nodes[&rest[0]].clone();
     tokio::time::sleep(3 * timing().election_max).await;
-    assert!(alone.propose(&proposal("with the wiped one")).await.is_err());
-    assert!(cluster.nodes[&rest[1]].propose(&proposal("with the wiped one")).await.is_err());
+    assert!(
+        alone
+            .propose(&proposal("with the wiped one"))
+            .await
+            .is_err()
+    );
+    assert!(
+        cluster.nodes[&rest[1]]
+            .propose(&proposal("with the wiped one"))
+            .await
+            .is_err()
+    );
     assert_eq!(node.state().revision.0, 0);
 }
 
@@ -270,8 +333,15 @@ async fn trap_6_a_restarted_leader_does_not_resume() {
     }
     let alone = cluster.boot(leader).await;
     tokio::time::sleep(2 * timing().election_max).await;
-    assert!(!alone.status().borrow().is_leader, "it leads without a quorum");
-    for node in cluster.others(leader).into_iter().chain((1..=3).filter(|node| *node != leader)) {
+    assert!(
+        !alone.status().borrow().is_leader,
+        "it leads without a quorum"
+    );
+    for node in cluster
+        .others(leader)
+        .into_iter()
+        .chain((1..=3).filter(|node| *node != leader))
+    {
         cluster.boot(node).await;
     }
     cluster.propose("after").await;
@@ -290,7 +360,10 @@ async fn trap_6_state_does_not_regress_after_a_restart() {
         cluster.stop(node).await;
     }
     let alone = cluster.boot(2).await;
-    assert!(super::harness::has_applied(&alone, "r9"), "before it received any message");
+    assert!(
+        super::harness::has_applied(&alone, "r9"),
+        "before it received any message"
+    );
 }
 
 /// Trap 7: there is one leader per term, so that a term identifies a leader.
@@ -303,16 +376,24 @@ async fn trap_7_two_nodes_never_lead_in_one_term() {
         let status = leader.status().borrow().clone();
         if status.is_leader {
             let before = leaders.insert(status.term, leader.node());
-            assert!(before.is_none_or(|before| before == leader.node()), "term {}", status.term);
+            assert!(
+                before.is_none_or(|before| before == leader.node()),
+                "term {}",
+                status.term
+            );
         }
         let rest = cluster.others(leader.node().0);
         cluster.net.cut(leader.node().0, &rest, true);
-        cluster.propose_among(&format!("round-{round}"), &rest).await;
+        cluster
+            .propose_among(&format!("round-{round}"), &rest)
+            .await;
         cluster.net.cut(leader.node().0, &rest, false);
     }
     assert!(leaders.len() > 3);
     assert!(
-        crate::raft_types::vote(3, 2, true).partial_cmp(&crate::raft_types::vote(3, 1, true)).is_none(),
+        crate::raft_types::vote(3, 2, true)
+            .partial_cmp(&crate::raft_types::vote(3, 1, true))
+            .is_none(),
         "votes for different nodes in one term cannot both win"
     );
 }
@@ -325,7 +406,12 @@ async fn trap_8_a_slow_disk_starts_no_election() {
         fn load(&self) -> Result<disk::DiskContents, disk::DiskError> {
             self.0.load()
         }
-        fn submit(&self, batch: Vec<DiskWrite>, urgency: disk::WritePriority, done: disk::WriteCallback) {
+        fn submit(
+            &self,
+            batch: Vec<DiskWrite>,
+            urgency: disk::WritePriority,
+            done: disk::WriteCallback,
+        ) {
             let disk = self.0.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -337,23 +423,37 @@ async fn trap_8_a_slow_disk_starts_no_election() {
     let net = Net::new();
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        let node =
-            Node::start(options(id), Arc::new(SlowDisk(MemoryDisk::new(id))), net.end(id)).await.unwrap();
+        let node = Node::start(
+            options(id),
+            Arc::new(SlowDisk(MemoryDisk::new(id))),
+            net.end(id),
+        )
+        .await
+        .unwrap();
         net.attach(&node);
         wait_for(&node, "taking part", |status| status.started).await;
         nodes.push(node);
     }
-    let members = (1..=3).map(|id| (NodeId(id), format!("node-{id}"))).collect();
+    let members = (1..=3)
+        .map(|id| (NodeId(id), format!("node-{id}")))
+        .collect();
     nodes[0].initialize(&members).await.unwrap();
     wait_for(&nodes[2], "a leader", |status| status.leader.is_some()).await;
     let leader = nodes[2].status().borrow().leader.unwrap();
-    let leader = nodes.iter().find(|node| node.node() == leader).unwrap().clone();
+    let leader = nodes
+        .iter()
+        .find(|node| node.node() == leader)
+        .unwrap()
+        .clone();
     for n in 0..10 {
         until_ok(async || leader.propose(&proposal(&format!("slow-{n}"))).await).await;
     }
     let term = leader.status().borrow().term;
     for n in 0..10 {
-        leader.propose(&proposal(&format!("slower-{n}"))).await.unwrap();
+        leader
+            .propose(&proposal(&format!("slower-{n}")))
+            .await
+            .unwrap();
     }
     assert_eq!(leader.status().borrow().term, term);
 }
@@ -363,7 +463,11 @@ async fn trap_8_a_slow_disk_starts_no_election() {
 #[tokio::test(start_paused = true)]
 async fn traps_9_and_10_an_idle_watcher_delays_no_change_of_leader() {
     let cluster = Cluster::start(3).await;
-    let _never_read: Vec<_> = cluster.nodes.values().map(|node| (node.status(), node.subscribe())).collect();
+    let _never_read: Vec<_> = cluster
+        .nodes
+        .values()
+        .map(|node| (node.status(), node.subscribe()))
+        .collect();
     for _ in 0..2 {
         let leader = cluster.leader().await;
         let to = NodeId(leader.node().0 % 3 + 1);
@@ -385,7 +489,10 @@ fn trap_11_lease_reads_are_not_used() {
     for source in sources {
         assert!(!source.contains("LeaseRead") && !source.contains("ensure_linearizable"));
     }
-    assert!(include_str!("../consensus.rs").contains("LinearizerOption::new(Some(Duration::ZERO), true)"));
+    assert!(
+        include_str!("../consensus.rs")
+            .contains("LinearizerOption::new(Some(Duration::ZERO), true)")
+    );
 }
 
 /// An unanswered pre-vote is not a grant, and a returning node does not depose the leader.
@@ -403,18 +510,29 @@ async fn a_cut_off_node_does_not_raise_its_term() {
         while pre_votes < 6 {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let sent = cluster.net.sent();
-            assert!(!sent.iter().any(|(from, _, kind)| *from == away && *kind == MessageKind::Vote));
-            pre_votes +=
-                sent.iter().filter(|(from, _, kind)| *from == away && *kind == MessageKind::PreVote).count();
+            assert!(
+                !sent
+                    .iter()
+                    .any(|(from, _, kind)| *from == away && *kind == MessageKind::Vote)
+            );
+            pre_votes += sent
+                .iter()
+                .filter(|(from, _, kind)| *from == away && *kind == MessageKind::PreVote)
+                .count();
         }
     };
-    tokio::time::timeout(DEADLINE, enough_pre_votes).await.unwrap();
+    tokio::time::timeout(DEADLINE, enough_pre_votes)
+        .await
+        .unwrap();
     assert_eq!(cluster.nodes[&away].status().borrow().term, term);
     cluster.net.cut(away, &cluster.others(away), false);
     cluster.propose("after").await;
     wait_for_request(&cluster.nodes[&away], "after").await;
     let now = cluster.leader().await;
-    assert_eq!((now.node(), now.status().borrow().term), (leader.node(), term));
+    assert_eq!(
+        (now.node(), now.status().borrow().term),
+        (leader.node(), term)
+    );
 }
 
 /// A witness has the latest election timer; the voters' lease is the same on all nodes.
@@ -423,7 +541,10 @@ fn the_bias_changes_only_the_lower_end() {
     let config = |bias| RaftOptions { bias, ..options(1) }.config().unwrap();
     let [normal, reluctant] = [ElectionBias::Normal, ElectionBias::Reluctant].map(config);
     assert!(normal.election_timeout_min < reluctant.election_timeout_min);
-    assert_eq!(reluctant.election_timeout_min, reluctant.election_timeout_max - 1);
+    assert_eq!(
+        reluctant.election_timeout_min,
+        reluctant.election_timeout_max - 1
+    );
     for config in [normal, reluctant] {
         assert_eq!(config.election_timeout_max, 400);
         assert_eq!(config.enable_pre_vote, Some(true));
@@ -447,8 +568,14 @@ async fn an_undecodable_committed_entry_stops_the_node() {
     let write = raft.client_write(RaftCommand(b"\xffnot a proposal".to_vec().into()));
     let _ = tokio::time::timeout(DEADLINE, write).await.unwrap();
     let reason = node.stopped().await;
-    assert!(matches!(reason, RaftStopReason::Undecodable { .. }), "{reason}");
-    assert!(matches!(node.propose(&proposal("after")).await, Err(crate::ProposeError::Stopped(_))));
+    assert!(
+        matches!(reason, RaftStopReason::Undecodable { .. }),
+        "{reason}"
+    );
+    assert!(matches!(
+        node.propose(&proposal("after")).await,
+        Err(crate::ProposeError::Stopped(_))
+    ));
     let state = node.state();
     node.shutdown().await;
 
@@ -457,10 +584,18 @@ async fn an_undecodable_committed_entry_stops_the_node() {
     let entry: Entry =
         wire::to_entry(wire::decode(&disk.load().unwrap().log.last().unwrap().1).unwrap()).unwrap();
     assert!(matches!(entry.payload, Payload::Normal(_)));
-    let committed = wire::encode(&wire::from_log_id(&log_id(wire::from_log_id(&entry.log_id).term, index)));
-    disk::write(&disk, vec![DiskWrite::Committed(committed)]).await.unwrap();
+    let committed = wire::encode(&wire::from_log_id(&log_id(
+        wire::from_log_id(&entry.log_id).term,
+        index,
+    )));
+    disk::write(&disk, vec![DiskWrite::Committed(committed)])
+        .await
+        .unwrap();
     let net = Net::new();
-    let again = Node::start(options(1), Arc::new(disk), net.end(1)).await.err().unwrap();
+    let again = Node::start(options(1), Arc::new(disk), net.end(1))
+        .await
+        .err()
+        .unwrap();
     assert!(
         matches!(&again, RaftStartError::Stopped(RaftStopReason::Undecodable { index: at, .. }) if *at == index),
         "{again}"
@@ -479,7 +614,9 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
         cluster.stop(node).await;
     }
     let disk = cluster.disks[&2].clone();
-    let refused = recover_disk(&disk, NodeId(2), Generation(1)).await.unwrap_err();
+    let refused = recover_disk(&disk, NodeId(2), Generation(1))
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("later"), "{refused}");
     let recovered = recover_disk(&disk, NodeId(2), Generation(2)).await.unwrap();
     assert_eq!(recovered.lost, [NodeId(1), NodeId(3)]);
@@ -506,27 +643,59 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
         }),
         body: None,
     };
-    let refused = survivor.inbound().exchange(header(&old, 2, 1)).await.unwrap_err();
-    assert_eq!(refused, MessageRejection::OtherGeneration { theirs: Generation(1), ours: Generation(2) });
-    let refused = old.inbound().exchange(header(&survivor, 1, 2)).await.unwrap_err();
-    assert_eq!(refused, MessageRejection::OtherGeneration { theirs: Generation(2), ours: Generation(1) });
+    let refused = survivor
+        .inbound()
+        .exchange(header(&old, 2, 1))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        refused,
+        MessageRejection::OtherGeneration {
+            theirs: Generation(1),
+            ours: Generation(2)
+        }
+    );
+    let refused = old
+        .inbound()
+        .exchange(header(&survivor, 1, 2))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        refused,
+        MessageRejection::OtherGeneration {
+            theirs: Generation(2),
+            ours: Generation(1)
+        }
+    );
     // The node now knows that it is superseded, and remembers that after a restart.
-    let superseded = RaftStopReason::Superseded { ours: Generation(1), theirs: Generation(2) };
+    let superseded = RaftStopReason::Superseded {
+        ours: Generation(1),
+        theirs: Generation(2),
+    };
     assert_eq!(old.stopped().await, superseded);
     cluster.stop(1).await;
     let again: Arc<dyn Disk> = Arc::new(cluster.disks[&1].clone());
-    let again = Node::start(options(1), again, cluster.net.end(1)).await.err().unwrap();
+    let again = Node::start(options(1), again, cluster.net.end(1))
+        .await
+        .err()
+        .unwrap();
     assert_eq!(again, RaftStartError::Stopped(superseded.clone()));
     assert!(again.is_permanent());
 
     // Another old node learns it from the start-up handshake, and never participates.
     let disk: Arc<dyn Disk> = Arc::new(cluster.disks[&3].clone());
-    let slow = RaftOptions { start_delay: DEADLINE, ..options(3) };
+    let slow = RaftOptions {
+        start_delay: DEADLINE,
+        ..options(3)
+    };
     let old = Node::start(slow, disk, cluster.net.end(3)).await.unwrap();
     assert_eq!(old.stopped().await, superseded);
     assert!(!old.status().borrow().started);
     for lost in [1, 3] {
-        let refused = survivor.add_learner(NodeId(lost), "back").await.unwrap_err();
+        let refused = survivor
+            .add_learner(NodeId(lost), "back")
+            .await
+            .unwrap_err();
         assert_eq!(refused, crate::MembershipError::Retired(NodeId(lost)));
     }
 
@@ -536,7 +705,10 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     wait_for_request(&cluster.nodes[&4], "alone").await;
     assert_eq!(cluster.nodes[&4].generation(), Generation(2));
     let again: Consensus<TokioRuntime> = cluster.nodes[&4].clone();
-    wait_for(&again, "the leader", |status| status.leader == Some(NodeId(2))).await;
+    wait_for(&again, "the leader", |status| {
+        status.leader == Some(NodeId(2))
+    })
+    .await;
 }
 
 /// Messages are rejected if they have another cluster, protocol or recipient, or come from a removed node.
@@ -562,13 +734,31 @@ async fn messages_that_are_not_for_this_node_are_refused() {
         change(&mut header);
         kept.admit(Some(&header)).unwrap_err()
     };
-    assert_eq!(refused(|header| header.cluster = "other".into()), MessageRejection::OtherCluster);
-    assert_eq!(refused(|header| header.protocol = 2), MessageRejection::OtherProtocol { theirs: 2 });
-    assert_eq!(refused(|header| header.to = 9), MessageRejection::OtherNode { meant: NodeId(9) });
-    assert!(matches!(refused(|header| header.generation = 0), MessageRejection::OtherGeneration { .. }));
-    assert!(matches!(refused(|header| header.disk = 7), MessageRejection::OtherDisk(_)));
+    assert_eq!(
+        refused(|header| header.cluster = "other".into()),
+        MessageRejection::OtherCluster
+    );
+    assert_eq!(
+        refused(|header| header.protocol = 2),
+        MessageRejection::OtherProtocol { theirs: 2 }
+    );
+    assert_eq!(
+        refused(|header| header.to = 9),
+        MessageRejection::OtherNode { meant: NodeId(9) }
+    );
+    assert!(matches!(
+        refused(|header| header.generation = 0),
+        MessageRejection::OtherGeneration { .. }
+    ));
+    assert!(matches!(
+        refused(|header| header.disk = 7),
+        MessageRejection::OtherDisk(_)
+    ));
 
     until_ok(async || leader.remove(NodeId(gone)).await).await;
     wait_for(&leader, "two members", |status| status.members.len() == 2).await;
-    assert_eq!(kept.admit(Some(&good)), Err(MessageRejection::Retired(NodeId(gone))));
+    assert_eq!(
+        kept.admit(Some(&good)),
+        Err(MessageRejection::Retired(NodeId(gone)))
+    );
 }

@@ -20,14 +20,21 @@ pub struct ConnectionPair<Time> {
 
 impl<Time> Default for ConnectionPair<Time> {
     fn default() -> Self {
-        Self { current: 0, unanswered_since: None }
+        Self {
+            current: 0,
+            unanswered_since: None,
+        }
     }
 }
 
 impl<Time: Copy + Sub<Output = Duration>> ConnectionPair<Time> {
     /// Returns the index of the connection for a call that begins now: 0 or 1.
     pub fn choose(&mut self, now: Time) -> usize {
-        if self.unanswered_since.take_if(|since| now - *since > OVERDUE).is_some() {
+        if self
+            .unanswered_since
+            .take_if(|since| now - *since > OVERDUE)
+            .is_some()
+        {
             self.current = 1 - self.current;
         }
         self.unanswered_since.get_or_insert(now);

@@ -9,12 +9,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 use twinsite_model::spec::validate::is_email_address;
 use twinsite_model::spec::{
-    AcmeCertificateSpec, AcmeSpec, AuthoritySpec, ChallengeKind, DnsProviderKind, ExternalAccountSpec,
-    HumanDuration, KeyType, LETS_ENCRYPT, is_public_host,
+    AcmeCertificateSpec, AcmeSpec, AuthoritySpec, ChallengeKind, DnsProviderKind,
+    ExternalAccountSpec, HumanDuration, KeyType, LETS_ENCRYPT, is_public_host,
 };
 
 /// The files for the keys of external accounts: that of the authority, and that of its fallback.
-const ACCOUNT_KEY_FILES: [&str; 2] = ["/etc/twinsite/acme-account.key", "/etc/twinsite/acme-fallback.key"];
+const ACCOUNT_KEY_FILES: [&str; 2] = [
+    "/etc/twinsite/acme-account.key",
+    "/etc/twinsite/acme-fallback.key",
+];
 
 /// The settings of the global options, or of one site.
 #[derive(Debug, Clone, Default)]
@@ -38,13 +41,18 @@ pub(super) struct IssuerSettings {
 impl IssuerSettings {
     /// Returns the settings with which a site begins.
     pub(super) fn inherited(&self) -> Self {
-        Self { issuers: 0, ..self.clone() }
+        Self {
+            issuers: 0,
+            ..self.clone()
+        }
     }
 
     /// Parses a global option or an option of `tls`, and returns whether it concerns the issuer.
     pub(super) fn line(&mut self, one: &Directive, notes: &mut Diagnostics) -> bool {
         let name = one.name.text.as_str();
-        let word = |value: &str, notes: &mut Diagnostics| line::one(one, &format!("{name} {value}"), notes);
+        let word = |value: &str, notes: &mut Diagnostics| {
+            line::one(one, &format!("{name} {value}"), notes)
+        };
         match name {
             "email" => {
                 if let Some(address) = one.arguments.first() {
@@ -55,9 +63,12 @@ impl IssuerSettings {
                 self.directory = word("URL", notes).and_then(|url| template::literal(url, notes));
             }
             "ca_root" | "acme_ca_root" | "trusted_roots" => {
-                self.ca_file = word("/FILE.pem", notes).and_then(|file| line::absolute_path(file, notes));
+                self.ca_file =
+                    word("/FILE.pem", notes).and_then(|file| line::absolute_path(file, notes));
             }
-            "key_type" => self.key_type = word("p256", notes).and_then(|kind| key_type(kind, notes)),
+            "key_type" => {
+                self.key_type = word("p256", notes).and_then(|kind| key_type(kind, notes))
+            }
             "profile" => self.profile = word("NAME", notes).map(|profile| profile.text.clone()),
             "eab" | "acme_eab" => self.account = self.external_account(one, notes),
             "dns" | "acme_dns" => self.dns = dns_provider(one, notes),
@@ -70,12 +81,21 @@ impl IssuerSettings {
             "issuer" | "cert_issuer" => self.issuer(one, notes),
             "local_certs" => self.is_internal = true,
             "resolvers" | "propagation_timeout" | "dns_ttl" => {
-                let what =
-                    format!("`{name}` has no meaning here: twinsite waits a fixed time for a DNS record");
-                notes.warn(&one.name.place, what, "remove it; `dns_delay` under [acme] sets that time");
+                let what = format!(
+                    "`{name}` has no meaning here: twinsite waits a fixed time for a DNS record"
+                );
+                notes.warn(
+                    &one.name.place,
+                    what,
+                    "remove it; `dns_delay` under [acme] sets that time",
+                );
             }
             "test_dir" | "timeout" | "preferred_chains" | "reuse_private_keys" => {
-                notes.warn(&one.name.place, format!("`{name}` has no meaning here"), "remove it");
+                notes.warn(
+                    &one.name.place,
+                    format!("`{name}` has no meaning here"),
+                    "remove it",
+                );
             }
             _ => return false,
         }
@@ -86,19 +106,32 @@ impl IssuerSettings {
         if is_email_address(&address.text) && !address.text.contains('{') {
             self.email = Some(address.text.clone());
         } else {
-            let what = format!("`{}` is not an email address, and was omitted", shown(&address.text));
-            notes.warn(&address.place, what, "write the address, or `{$NAME}` for an environment variable");
+            let what = format!(
+                "`{}` is not an email address, and was omitted",
+                shown(&address.text)
+            );
+            notes.warn(
+                &address.place,
+                what,
+                "write the address, or `{$NAME}` for an environment variable",
+            );
         }
     }
 
     /// `issuer acme [DIRECTORY] { ... }`, or `issuer internal`.
     fn issuer(&mut self, one: &Directive, notes: &mut Diagnostics) {
         let place = &one.name.place;
-        match (one.arguments.first().map(|kind| kind.text.as_str()), self.issuers) {
+        match (
+            one.arguments.first().map(|kind| kind.text.as_str()),
+            self.issuers,
+        ) {
             (Some("internal"), 0) => self.is_internal = true,
             (Some("acme"), 0) => self.acme_issuer(one, notes),
             (Some("acme"), 1) => {
-                let mut second = Self { issuers: 1, ..Self::default() };
+                let mut second = Self {
+                    issuers: 1,
+                    ..Self::default()
+                };
                 second.acme_issuer(one, notes);
                 let directory = second.directory.unwrap_or_else(|| LETS_ENCRYPT.to_owned());
                 self.fallback = Some(AuthoritySpec {
@@ -110,11 +143,20 @@ impl IssuerSettings {
             }
             (_, 0) => {
                 let remedy = "write `issuer acme URL`, with `eab KEY_ID KEY` in its block if the authority gives you one";
-                notes.error::<()>(place, "only the issuers `acme` and `internal` are supported", remedy);
+                notes.error::<()>(
+                    place,
+                    "only the issuers `acme` and `internal` are supported",
+                    remedy,
+                );
             }
             _ => {
-                let what = "this issuer was omitted: twinsite uses at most two, both of the kind `acme`";
-                notes.warn(place, what, "remove it, or write it as the second `issuer acme URL`");
+                let what =
+                    "this issuer was omitted: twinsite uses at most two, both of the kind `acme`";
+                notes.warn(
+                    place,
+                    what,
+                    "remove it, or write it as the second `issuer acme URL`",
+                );
             }
         }
     }
@@ -135,9 +177,20 @@ impl IssuerSettings {
     }
 
     /// `eab KEY_ID KEY`, or `acme_eab { key_id ...; mac_key ... }`.
-    fn external_account(&self, one: &Directive, notes: &mut Diagnostics) -> Option<ExternalAccountSpec> {
-        let in_block = one.block.iter().flatten().find(|line| line.name.text == "key_id");
-        let key_id = match (one.arguments.as_slice(), in_block.map(|line| line.arguments.as_slice())) {
+    fn external_account(
+        &self,
+        one: &Directive,
+        notes: &mut Diagnostics,
+    ) -> Option<ExternalAccountSpec> {
+        let in_block = one
+            .block
+            .iter()
+            .flatten()
+            .find(|line| line.name.text == "key_id");
+        let key_id = match (
+            one.arguments.as_slice(),
+            in_block.map(|line| line.arguments.as_slice()),
+        ) {
             ([key_id, _], None) | ([], Some([key_id])) => template::literal(key_id, notes)?,
             _ => return line::usage_error(one, &format!("{} KEY_ID KEY", one.name.text), notes),
         };
@@ -146,9 +199,14 @@ impl IssuerSettings {
         notes.warn(
             &one.name.place,
             what,
-            format!("put it into {file} on every serving node, readable by the user `twinsite` alone"),
+            format!(
+                "put it into {file} on every serving node, readable by the user `twinsite` alone"
+            ),
         );
-        Some(ExternalAccountSpec { key_id, key_file: file.into() })
+        Some(ExternalAccountSpec {
+            key_id,
+            key_file: file.into(),
+        })
     }
 }
 
@@ -159,7 +217,10 @@ fn key_type(word: &Word, notes: &mut Diagnostics) -> Option<KeyType> {
         "rsa2048" => KeyType::Rsa2048,
         "rsa4096" => KeyType::Rsa4096,
         other => {
-            let what = format!("twinsite has no keys of the type `{}`, and uses `p256`", shown(other));
+            let what = format!(
+                "twinsite has no keys of the type `{}`, and uses `p256`",
+                shown(other)
+            );
             notes.warn(&word.place, what, "write p256, p384, rsa2048 or rsa4096");
             return None;
         }
@@ -173,7 +234,11 @@ fn dns_provider(one: &Directive, notes: &mut Diagnostics) -> Option<DnsProviderK
     };
     if provider.text == "ovh" {
         let remedy = "give them to `[provider.ovh]` in the node.toml of the serving nodes";
-        notes.warn(&provider.place, "the credentials for OVH's DNS are secrets, and were not copied", remedy);
+        notes.warn(
+            &provider.place,
+            "the credentials for OVH's DNS are secrets, and were not copied",
+            remedy,
+        );
         return Some(DnsProviderKind::Ovh);
     }
     let what = "twinsite has no client for this DNS provider, so [acme] got `dns = \"exec\"`, without the credentials";
@@ -218,7 +283,10 @@ impl Orders {
         } else {
             &[ChallengeKind::Http, ChallengeKind::TlsAlpn]
         };
-        for kind in usable.iter().filter(|kind| !settings.disabled.contains(kind)) {
+        for kind in usable
+            .iter()
+            .filter(|kind| !settings.disabled.contains(kind))
+        {
             if !self.challenges.contains(kind) {
                 self.challenges.push(*kind);
             }
@@ -240,9 +308,15 @@ impl Orders {
             fallback: settings.fallback,
             ..default
         };
-        let (first, first_place) = self.first.get_or_insert_with(|| (own.clone(), place.clone()));
-        let has_other_dns = first.dns.zip(settings.dns).is_some_and(|(first, own)| first != own);
-        if first.authorities() != own.authorities() || first.ca_file != own.ca_file || has_other_dns {
+        let (first, first_place) = self
+            .first
+            .get_or_insert_with(|| (own.clone(), place.clone()));
+        let has_other_dns = first
+            .dns
+            .zip(settings.dns)
+            .is_some_and(|(first, own)| first != own);
+        if first.authorities() != own.authorities() || first.ca_file != own.ca_file || has_other_dns
+        {
             let what = format!(
                 "a cluster has one authority and one DNS provider, and the site at line {} names others",
                 first_place.line
@@ -263,7 +337,10 @@ impl Orders {
         if let Some(delay) = settings.dns_delay {
             first.dns_delay = delay;
         }
-        if let Some(email) = settings.email.filter(|email| !first.contact.contains(email)) {
+        if let Some(email) = settings
+            .email
+            .filter(|email| !first.contact.contains(email))
+        {
             first.contact.push(email);
         }
     }
@@ -273,7 +350,11 @@ impl Orders {
         let (mut spec, place) = self.first.clone()?;
         let what = format!(
             "automatic HTTPS became [acme]; `accept_terms = true` accepts the terms of service of {}, as Caddy does without asking",
-            if spec.directory == LETS_ENCRYPT { "Let's Encrypt".to_owned() } else { shown(&spec.directory) }
+            if spec.directory == LETS_ENCRYPT {
+                "Let's Encrypt".to_owned()
+            } else {
+                shown(&spec.directory)
+            }
         );
         notes.warn(
             &place,
@@ -281,15 +362,24 @@ impl Orders {
             "read them, and serve the ports 80 and 443 at the [[floating_ip]] (`--cluster` adds them)",
         );
         if self.challenges.is_empty() {
-            return notes.error(&place, "all challenges are disabled", "enable one, or write `dns PROVIDER`");
+            return notes.error(
+                &place,
+                "all challenges are disabled",
+                "enable one, or write `dns PROVIDER`",
+            );
         }
         if self.challenges != [ChallengeKind::Dns]
             && self.challenges != [ChallengeKind::Http, ChallengeKind::TlsAlpn]
         {
             spec.challenges.clone_from(&self.challenges);
         }
-        spec.certificates =
-            self.hosts.iter().map(|host| AcmeCertificateSpec { hosts: vec![host.clone()] }).collect();
+        spec.certificates = self
+            .hosts
+            .iter()
+            .map(|host| AcmeCertificateSpec {
+                hosts: vec![host.clone()],
+            })
+            .collect();
         Some(spec)
     }
 }

@@ -35,14 +35,23 @@ pub(super) struct Branch<'a> {
 
 impl<'a> Branch<'a> {
     /// Adds the change of the directive at `place`.
-    pub(super) fn apply(&mut self, change: &'a Change, place: &SourceLocation, notes: &mut Diagnostics) {
+    pub(super) fn apply(
+        &mut self,
+        change: &'a Change,
+        place: &SourceLocation,
+        notes: &mut Diagnostics,
+    ) {
         match change {
             Change::Answer(changes) => self.answer.push(Cow::Borrowed(changes)),
             Change::Request(changes) => self.request.push(Cow::Borrowed(changes)),
             Change::Encode(ways) => self.compress = ways,
             Change::ErrorPages(pages) => self.error_pages.push(pages),
             Change::BasicAuth(auth) => {
-                if self.basic_auth.replace(auth).is_some_and(|earlier| earlier.users != auth.users) {
+                if self
+                    .basic_auth
+                    .replace(auth)
+                    .is_some_and(|earlier| earlier.users != auth.users)
+                {
                     let what = "another `basic_auth` with other users applies to the same requests";
                     notes.error::<()>(place, what, "put each into a `handle` block of its own");
                 }
@@ -53,11 +62,17 @@ impl<'a> Branch<'a> {
             }
             Change::Rewrite(rewrite) => {
                 let mut rewrite = RewriteSpec::clone(rewrite);
-                if rewrite.root.as_mut().is_some_and(|root| inherit_root(root, self.root).is_none()) {
+                if rewrite
+                    .root
+                    .as_mut()
+                    .is_some_and(|root| inherit_root(root, self.root).is_none())
+                {
                     missing_root::<()>(place, notes);
                 }
                 for changes in self.answer.iter_mut().chain(&mut self.request) {
-                    changes.to_mut().precede(&rewrite, self.rewrites.is_empty(), notes);
+                    changes
+                        .to_mut()
+                        .precede(&rewrite, self.rewrites.is_empty(), notes);
                 }
                 self.rewrites.push(rewrite);
             }
@@ -72,8 +87,11 @@ impl<'a> Branch<'a> {
         notes: &mut Diagnostics,
     ) -> Option<Intersection> {
         let mut wanted = wanted.clone();
-        wanted.inherit_root(self.root).or_else(|| missing_root(place, notes))?;
-        let Some(wanted) = rewrite::before_rewrites(wanted, &self.rewrites, &self.condition.paths) else {
+        wanted
+            .inherit_root(self.root)
+            .or_else(|| missing_root(place, notes))?;
+        let Some(wanted) = rewrite::before_rewrites(wanted, &self.rewrites, &self.condition.paths)
+        else {
             let what = "a path with `//`, `/./` or `/../` cannot be matched after a rewrite";
             return notes.error(place, what, "write the path in its plain form");
         };

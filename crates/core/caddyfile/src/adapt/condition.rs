@@ -38,46 +38,84 @@ pub(super) enum Intersection {
 impl Condition {
     /// Returns the condition that a file exists.
     pub(super) fn of_file(file: FileCondition) -> Self {
-        Self { tables: vec![MatchSpec { file: Some(file), ..MatchSpec::default() }], ..Self::default() }
+        Self {
+            tables: vec![MatchSpec {
+                file: Some(file),
+                ..MatchSpec::default()
+            }],
+            ..Self::default()
+        }
     }
 
     /// Gives the site's root to each file condition that has none; `None` if one stays without.
     pub(super) fn inherit_root(&mut self, site_root: Option<&Path>) -> Option<()> {
-        for file in self.tables.iter_mut().filter_map(|table| table.file.as_mut()) {
+        for file in self
+            .tables
+            .iter_mut()
+            .filter_map(|table| table.file.as_mut())
+        {
             inherit_root(&mut file.root, site_root)?;
         }
-        self.excluded.iter_mut().try_for_each(|excluded| excluded.inherit_root(site_root))
+        self.excluded
+            .iter_mut()
+            .try_for_each(|excluded| excluded.inherit_root(site_root))
     }
 
     /// Returns the intersection of two conditions.
     pub(super) fn and(&self, other: &Self) -> Intersection {
-        let Some(hosts) =
-            intersect_lists(&self.hosts, &other.hosts, |a, b| host::and(a, b).map(str::to_owned))
-        else {
+        let Some(hosts) = intersect_lists(&self.hosts, &other.hosts, |a, b| {
+            host::and(a, b).map(str::to_owned)
+        }) else {
             return Intersection::Never;
         };
         let same = |a: &String, b: &String| (a == b).then(|| a.clone());
         let Some(methods) = intersect_lists(&self.methods, &other.methods, same) else {
             return Intersection::Never;
         };
-        let Some(paths) = self.paths.and(&other.paths) else { return Intersection::Never };
+        let Some(paths) = self.paths.and(&other.paths) else {
+            return Intersection::Never;
+        };
         if self.scheme.is_some() && other.scheme.is_some() && self.scheme != other.scheme {
             return Intersection::Never;
         }
         let mut tables = union(&self.tables, &other.tables);
         let headers = patterns(&self.headers, &other.headers, |headers| {
-            tables.push(MatchSpec { headers, ..MatchSpec::default() });
+            tables.push(MatchSpec {
+                headers,
+                ..MatchSpec::default()
+            });
         });
         let query = patterns(&self.query, &other.query, |query| {
-            tables.push(MatchSpec { query, ..MatchSpec::default() });
+            tables.push(MatchSpec {
+                query,
+                ..MatchSpec::default()
+            });
         });
         let (scheme, port) = (self.scheme.or(other.scheme), self.port.or(other.port));
-        let mut both =
-            Self { hosts, paths, methods, scheme, headers, query, port, excluded: Vec::new(), tables };
-        if both.tables.iter().any(|table| both.decides(table) == Some(false)) {
+        let mut both = Self {
+            hosts,
+            paths,
+            methods,
+            scheme,
+            headers,
+            query,
+            port,
+            excluded: Vec::new(),
+            tables,
+        };
+        if both
+            .tables
+            .iter()
+            .any(|table| both.decides(table) == Some(false))
+        {
             return Intersection::Never;
         }
-        both.tables = both.tables.iter().filter(|table| both.decides(table).is_none()).cloned().collect();
+        both.tables = both
+            .tables
+            .iter()
+            .filter(|table| both.decides(table).is_none())
+            .cloned()
+            .collect();
         let mut excluded = union(&self.excluded, &other.excluded);
         excluded.retain(|excluded| both.and(excluded) != Intersection::Never);
         both.excluded = excluded;
@@ -93,7 +131,9 @@ impl Condition {
         if let Some(path) = self.paths.exact() {
             return Some(globs.iter().any(|glob| glob.matches(path)));
         }
-        let mut plain = globs.iter().filter_map(|glob| Paths::new(&glob.to_string()).ok());
+        let mut plain = globs
+            .iter()
+            .filter_map(|glob| Paths::new(&glob.to_string()).ok());
         plain.any(|paths| paths.covers(&self.paths)).then_some(true)
     }
 
@@ -104,7 +144,10 @@ impl Condition {
                 .zip(globs_of(table))
                 .is_some_and(|(own, all)| own.iter().all(|glob| all.contains(glob)))
         };
-        self.tables.iter().any(|own| own == table || is_narrower(own)) || self.decides(table) == Some(true)
+        self.tables
+            .iter()
+            .any(|own| own == table || is_narrower(own))
+            || self.decides(table) == Some(true)
     }
 
     /// Whether every request that matches this condition also matches one of `earlier`.
@@ -117,7 +160,11 @@ impl Condition {
                 Intersection::Is(rest) => is_covered(&rest),
             };
             !one.excluded.is_empty()
-                && Self { excluded: Vec::new(), ..one.clone() }.covers(self)
+                && Self {
+                    excluded: Vec::new(),
+                    ..one.clone()
+                }
+                .covers(self)
                 && one.excluded.iter().all(rest_is_covered)
         };
         is_covered(self) || earlier.iter().any(has_complement)
@@ -127,18 +174,32 @@ impl Condition {
     pub(super) fn covers(&self, other: &Self) -> bool {
         let hosts = self.hosts.is_empty()
             || !other.hosts.is_empty()
-                && other.hosts.iter().all(|theirs| self.hosts.iter().any(|own| host::covers(own, theirs)));
+                && other
+                    .hosts
+                    .iter()
+                    .all(|theirs| self.hosts.iter().any(|own| host::covers(own, theirs)));
         let methods = self.methods.is_empty()
-            || !other.methods.is_empty() && other.methods.iter().all(|method| self.methods.contains(method));
+            || !other.methods.is_empty()
+                && other
+                    .methods
+                    .iter()
+                    .all(|method| self.methods.contains(method));
         let scheme = self.scheme.is_none() || self.scheme == other.scheme;
         let all = |own: &BTreeMap<String, Pattern>, theirs: &BTreeMap<String, Pattern>| {
-            own.iter().all(|(name, pattern)| theirs.get(name).is_some_and(|theirs| covers(pattern, theirs)))
+            own.iter().all(|(name, pattern)| {
+                theirs
+                    .get(name)
+                    .is_some_and(|theirs| covers(pattern, theirs))
+            })
         };
         hosts
             && methods
             && scheme
             && (self.port.is_none() || self.port == other.port)
-            && self.excluded.iter().all(|excluded| other.excluded.contains(excluded))
+            && self
+                .excluded
+                .iter()
+                .all(|excluded| other.excluded.contains(excluded))
             && self.tables.iter().all(|table| other.implies(table))
             && self.paths.covers(&other.paths)
             && all(&self.headers, &other.headers)
@@ -164,10 +225,19 @@ impl Condition {
 
     /// Returns all conditions as one table; `None` if only a route's own `path` can express the path.
     pub(super) fn table(&self) -> Option<MatchSpec> {
-        let mut table = MatchSpec { hosts: self.hosts.clone(), ..self.matches() };
+        let mut table = MatchSpec {
+            hosts: self.hosts.clone(),
+            ..self.matches()
+        };
         // A table needs a condition.
         if !self.paths.is_any() || table.is_any() {
-            add_table(&mut table, MatchSpec { paths: vec![self.paths.glob()?], ..MatchSpec::default() });
+            add_table(
+                &mut table,
+                MatchSpec {
+                    paths: vec![self.paths.glob()?],
+                    ..MatchSpec::default()
+                },
+            );
         }
         Some(table)
     }
@@ -199,7 +269,10 @@ fn globs_of(table: &MatchSpec) -> Option<&[PathGlob]> {
 }
 
 fn union<T: Clone + PartialEq>(one: &[T], other: &[T]) -> Vec<T> {
-    one.iter().chain(other.iter().filter(|item| !one.contains(item))).cloned().collect()
+    one.iter()
+        .chain(other.iter().filter(|item| !one.contains(item)))
+        .cloned()
+        .collect()
 }
 
 /// Intersects two lists, where an empty list matches any value. Returns `None` if they are disjoint.
@@ -212,7 +285,10 @@ fn intersect_lists<T: Clone + PartialEq>(
         ([], any) | (any, []) => Some(any.to_vec()),
         _ => {
             let mut both = Vec::new();
-            for found in one.iter().flat_map(|a| other.iter().filter_map(|b| and(a, b))) {
+            for found in one
+                .iter()
+                .flat_map(|a| other.iter().filter_map(|b| and(a, b)))
+            {
                 if !both.contains(&found) {
                     both.push(found);
                 }
@@ -232,7 +308,9 @@ fn patterns(
     for (name, theirs) in other {
         match both.get(name) {
             Some(own) if covers(theirs, own) => {}
-            Some(own) if !covers(own, theirs) => conflict(BTreeMap::from([(name.clone(), theirs.clone())])),
+            Some(own) if !covers(own, theirs) => {
+                conflict(BTreeMap::from([(name.clone(), theirs.clone())]))
+            }
             _ => {
                 both.insert(name.clone(), theirs.clone());
             }
@@ -252,20 +330,37 @@ mod tests {
 
     fn header(name: &str, pattern: &str) -> Condition {
         let pattern = Pattern::try_from(pattern.to_owned()).unwrap();
-        Condition { headers: BTreeMap::from([(name.to_owned(), pattern)]), ..Condition::default() }
+        Condition {
+            headers: BTreeMap::from([(name.to_owned(), pattern)]),
+            ..Condition::default()
+        }
     }
 
     #[test]
     fn conditions_add_up() {
-        let get = Condition { methods: vec!["GET".to_owned()], ..Condition::default() };
-        let post = Condition { methods: vec!["POST".to_owned()], ..Condition::default() };
+        let get = Condition {
+            methods: vec!["GET".to_owned()],
+            ..Condition::default()
+        };
+        let post = Condition {
+            methods: vec!["POST".to_owned()],
+            ..Condition::default()
+        };
         assert_eq!(get.and(&post), Intersection::Never);
-        assert_eq!(get.and(&Condition::default()), Intersection::Is(Box::new(get.clone())));
+        assert_eq!(
+            get.and(&Condition::default()),
+            Intersection::Is(Box::new(get.clone()))
+        );
         assert!(Condition::default().covers(&get) && !get.covers(&Condition::default()));
         let both = header("a", "*").and(&header("a", "x"));
         assert_eq!(both, Intersection::Is(Box::new(header("a", "x"))));
-        let Intersection::Is(two) = header("a", "x*").and(&header("a", "*y")) else { panic!() };
+        let Intersection::Is(two) = header("a", "x*").and(&header("a", "*y")) else {
+            panic!()
+        };
         assert_eq!(two.matches().all, [header("a", "*y").matches()]);
-        assert!(header("a", "x*").covers(&header("a", "xy")) && !header("a", "x").covers(&header("b", "x")));
+        assert!(
+            header("a", "x*").covers(&header("a", "xy"))
+                && !header("a", "x").covers(&header("b", "x"))
+        );
     }
 }

@@ -46,7 +46,11 @@ impl Diagnostics {
         what: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Option<T> {
-        let error = AdaptError { place: place.clone(), what: what.into(), remedy: remedy.into() };
+        let error = AdaptError {
+            place: place.clone(),
+            what: what.into(),
+            remedy: remedy.into(),
+        };
         if self.seen.insert(error.to_string()) {
             self.errors.push(error);
         }
@@ -59,7 +63,11 @@ impl Diagnostics {
         what: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        let trap = AdaptWarning { place: place.clone(), what: what.into(), remedy: remedy.into() };
+        let trap = AdaptWarning {
+            place: place.clone(),
+            what: what.into(),
+            remedy: remedy.into(),
+        };
         if self.seen.insert(trap.to_string()) {
             self.traps.push(trap);
         }
@@ -85,7 +93,11 @@ impl Diagnostics {
             }
         }
         let rank = |place: &SourceLocation| {
-            (files.iter().position(|file| *file == place.file), place.line, place.column)
+            (
+                files.iter().position(|file| *file == place.file),
+                place.line,
+                place.column,
+            )
         };
         self.errors.sort_by_key(|error| rank(&error.place));
         self.traps.sort_by_key(|trap| rank(&trap.place));

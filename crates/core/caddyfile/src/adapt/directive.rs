@@ -14,7 +14,9 @@ use super::values::line;
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::path::PathBuf;
-use twinsite_model::spec::{BasicAuthSpec, Compression, RedirectSpec, RespondSpec, RewriteSpec, Template};
+use twinsite_model::spec::{
+    BasicAuthSpec, Compression, RedirectSpec, RespondSpec, RewriteSpec, Template,
+};
 
 /// Limit on directives per block, because each is compared with all others.
 const BLOCK_MAX: usize = 1_000;
@@ -125,21 +127,33 @@ fn item<'d>(
         return unsupported::report(directive, notes);
     }
     let (mut to, arguments) = match (name, directive.arguments.as_slice()) {
-        ("try_files" | "handle_errors", all) | ("root" | "rewrite", all @ [_]) => (MatcherScope::All, all),
+        ("try_files" | "handle_errors", all) | ("root" | "rewrite", all @ [_]) => {
+            (MatcherScope::All, all)
+        }
         (_, all) => matcher::token(all, named, notes)?,
     };
     let what = match name {
-        "redir" => Answer(Handler::Redirect(response::redirect(directive, arguments, notes)?)),
-        "respond" => Answer(Handler::Respond(response::respond(directive, arguments, notes)?)),
+        "redir" => Answer(Handler::Redirect(response::redirect(
+            directive, arguments, notes,
+        )?)),
+        "respond" => Answer(Handler::Respond(response::respond(
+            directive, arguments, notes,
+        )?)),
         "abort" => {
-            let what = "`abort` becomes an empty 403; Caddy closes the connection without a response";
+            let what =
+                "`abort` becomes an empty 403; Caddy closes the connection without a response";
             notes.warn(place, what, "write `respond 403`, with the same matcher");
-            Answer(Handler::Respond(RespondSpec { status: 403, body: Template::default() }))
+            Answer(Handler::Respond(RespondSpec {
+                status: 403,
+                body: Template::default(),
+            }))
         }
-        "error" => Answer(Handler::Error(response::error(directive, arguments, notes)?)),
-        "reverse_proxy" => {
-            Answer(Handler::Proxy(Box::new(proxy::read(directive, arguments, backends, notes)?)))
-        }
+        "error" => Answer(Handler::Error(response::error(
+            directive, arguments, notes,
+        )?)),
+        "reverse_proxy" => Answer(Handler::Proxy(Box::new(proxy::read(
+            directive, arguments, backends, notes,
+        )?))),
         "file_server" => {
             let server = FileServer::read(directive, arguments, notes)?;
             if let Some(file) = server.condition() {
@@ -151,10 +165,15 @@ fn item<'d>(
         "handle" | "route" => {
             let (Some(lines), []) = (directive.block.as_deref(), arguments) else {
                 let name = &directive.name.text;
-                let what = format!("`{name}` needs a block, and takes no argument except a matcher");
+                let what =
+                    format!("`{name}` needs a block, and takes no argument except a matcher");
                 return notes.error(place, what, format!("write `{name} /path/* {{`"));
             };
-            let level = if name == "handle" { Level::Handle } else { Level::Route };
+            let level = if name == "handle" {
+                Level::Handle
+            } else {
+                Level::Route
+            };
             let mut items = block(lines, named, level, backends, notes);
             if directive.name.text == "handle_path" {
                 items.splice(..0, stripping(directive, notes));
@@ -163,7 +182,12 @@ fn item<'d>(
         }
         _ => DirectiveAction::Change(change(directive, &to, arguments, notes)?),
     };
-    Some(Item { name, place, to, what })
+    Some(Item {
+        name,
+        place,
+        to,
+        what,
+    })
 }
 
 /// Returns `None` also for a directive without effect, because it needs no routes of its own.
@@ -174,17 +198,26 @@ fn change(
     notes: &mut Diagnostics,
 ) -> Option<Change> {
     let (place, lines) = (&directive.name.place, directive.block.as_deref());
-    let mut headers =
-        |side| HeaderChanges::read(place, arguments, lines, side, notes).filter(|it| !it.is_empty());
+    let mut headers = |side| {
+        HeaderChanges::read(place, arguments, lines, side, notes).filter(|it| !it.is_empty())
+    };
     match directive.name.text.as_str() {
         "header" => headers(HeaderSide::Answer).map(Change::Answer),
         "request_header" => headers(HeaderSide::Request).map(Change::Request),
         "encode" => response::encode(directive, arguments, notes).map(Change::Encode),
-        "request_body" => response::request_body(directive, arguments, notes).map(Change::BodyLimit),
-        "rewrite" => rewrite::rewrite(directive, to, arguments, notes).map(Box::new).map(Change::Rewrite),
-        "basic_auth" | "basicauth" => basic_auth::read(directive, arguments, notes).map(Change::BasicAuth),
+        "request_body" => {
+            response::request_body(directive, arguments, notes).map(Change::BodyLimit)
+        }
+        "rewrite" => rewrite::rewrite(directive, to, arguments, notes)
+            .map(Box::new)
+            .map(Change::Rewrite),
+        "basic_auth" | "basicauth" => {
+            basic_auth::read(directive, arguments, notes).map(Change::BasicAuth)
+        }
         "handle_errors" => error_pages::read(directive, notes).map(Change::ErrorPages),
-        "uri" => rewrite::uri(directive, arguments, notes).map(Box::new).map(Change::Rewrite),
+        "uri" => rewrite::uri(directive, arguments, notes)
+            .map(Box::new)
+            .map(Change::Rewrite),
         _ => match (arguments, lines) {
             ([root], None) => files::root(root, notes).map(Change::Root),
             _ => line::usage_error(directive, "root * /DIRECTORY", notes),
@@ -195,18 +228,34 @@ fn change(
 /// Returns a rewrite that is a part of another directive.
 fn implied_rewrite(directive: &Directive, rewrite: RewriteSpec) -> Item<'_> {
     let what = DirectiveAction::Change(Change::Rewrite(Box::new(rewrite)));
-    Item { name: "uri", place: &directive.name.place, to: MatcherScope::All, what }
+    Item {
+        name: "uri",
+        place: &directive.name.place,
+        to: MatcherScope::All,
+        what,
+    }
 }
 
 /// Returns the rewrite with which `handle_path` begins, unless its prefix is empty.
 fn stripping<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Item<'d>> {
-    let Some(path) = directive.arguments.first().filter(|path| path.text.starts_with('/')) else {
+    let Some(path) = directive
+        .arguments
+        .first()
+        .filter(|path| path.text.starts_with('/'))
+    else {
         let remedy = "write `handle_path /path/* {`, or `handle @name {` with `uri strip_prefix /path` in it";
         return notes.error(&directive.name.place, "`handle_path` needs a path", remedy);
     };
-    let prefix = path.text.strip_suffix("/*").or_else(|| path.text.strip_suffix('*')).unwrap_or(&path.text);
+    let prefix = path
+        .text
+        .strip_suffix("/*")
+        .or_else(|| path.text.strip_suffix('*'))
+        .unwrap_or(&path.text);
     let prefix = Some(prefix).filter(|prefix| !prefix.is_empty())?;
-    Some(implied_rewrite(directive, rewrite::strip_prefix(prefix, path, notes)?))
+    Some(implied_rewrite(
+        directive,
+        rewrite::strip_prefix(prefix, path, notes)?,
+    ))
 }
 
 /// `try_files PATH... [=STATUS]`: a response for the case that no file exists, if there is a status, and a rewrite.
@@ -214,17 +263,33 @@ fn try_files<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Ve
     let status_of = |word: &Word| word.text.strip_prefix('=')?.parse().ok();
     let (paths, status) = match directive.arguments.as_slice() {
         [] => return line::usage_error(directive, "try_files {path} /index.html", notes),
-        [paths @ .., last] if !paths.is_empty() && status_of(last).is_some() => (paths, status_of(last)),
+        [paths @ .., last] if !paths.is_empty() && status_of(last).is_some() => {
+            (paths, status_of(last))
+        }
         paths => (paths, None),
     };
     let file = files::condition(paths, directive.block.as_deref().unwrap_or_default(), notes)?;
     let missing = status.map(|status| Item {
         name: "try_files",
         place: &directive.name.place,
-        to: MatcherScope::All
-            .and(&Condition { excluded: vec![Condition::of_file(file.clone())], ..Condition::default() }),
-        what: DirectiveAction::Answer(Handler::Error(RespondSpec { status, body: Template::default() })),
+        to: MatcherScope::All.and(&Condition {
+            excluded: vec![Condition::of_file(file.clone())],
+            ..Condition::default()
+        }),
+        what: DirectiveAction::Answer(Handler::Error(RespondSpec {
+            status,
+            body: Template::default(),
+        })),
     });
-    let rewrite = RewriteSpec { root: Some(file.root), try_files: file.try_files, ..RewriteSpec::default() };
-    Some(missing.into_iter().chain([implied_rewrite(directive, rewrite)]).collect())
+    let rewrite = RewriteSpec {
+        root: Some(file.root),
+        try_files: file.try_files,
+        ..RewriteSpec::default()
+    };
+    Some(
+        missing
+            .into_iter()
+            .chain([implied_rewrite(directive, rewrite)])
+            .collect(),
+    )
 }

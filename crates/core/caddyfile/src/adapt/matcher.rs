@@ -32,16 +32,34 @@ pub(super) type NamedMatchers = BTreeMap<String, Rc<Definition>>;
 /// Adds the named matchers that a block defines.
 pub(super) fn define(directives: &[Directive], named: &mut NamedMatchers, notes: &mut Diagnostics) {
     let mut own: Vec<&str> = Vec::new();
-    for definition in directives.iter().filter(|directive| is_definition(directive)) {
+    for definition in directives
+        .iter()
+        .filter(|directive| is_definition(directive))
+    {
         let name = definition.name.text.as_str();
         if own.contains(&name) {
             let what = format!("`{}` is defined twice in this block", shown(name));
-            notes.error::<()>(&definition.name.place, what, "give each matcher its own name");
+            notes.error::<()>(
+                &definition.name.place,
+                what,
+                "give each matcher its own name",
+            );
         }
         own.push(name);
         let mut notes = Diagnostics::default();
-        let matcher = read(&definition.name, &definition.arguments, definition.block.as_deref(), &mut notes);
-        named.insert(name.to_owned(), Rc::new(Definition { matcher: matcher.map(Rc::new), notes }));
+        let matcher = read(
+            &definition.name,
+            &definition.arguments,
+            definition.block.as_deref(),
+            &mut notes,
+        );
+        named.insert(
+            name.to_owned(),
+            Rc::new(Definition {
+                matcher: matcher.map(Rc::new),
+                notes,
+            }),
+        );
     }
 }
 
@@ -62,12 +80,22 @@ pub(super) enum MatcherScope {
 impl MatcherScope {
     /// Narrows the scope by a condition.
     pub(super) fn and(&self, condition: &Condition) -> Self {
-        let any = Matcher { alternatives: vec![Condition::default()], only_path: None, name: String::new() };
-        let Matcher { alternatives, only_path, name } = self.matcher().unwrap_or(&any);
-        let alternatives = alternatives.iter().filter_map(|one| match one.and(condition) {
-            Intersection::Is(both) => Some(*both),
-            Intersection::Never => None,
-        });
+        let any = Matcher {
+            alternatives: vec![Condition::default()],
+            only_path: None,
+            name: String::new(),
+        };
+        let Matcher {
+            alternatives,
+            only_path,
+            name,
+        } = self.matcher().unwrap_or(&any);
+        let alternatives = alternatives
+            .iter()
+            .filter_map(|one| match one.and(condition) {
+                Intersection::Is(both) => Some(*both),
+                Intersection::Never => None,
+            });
         Self::Some(Rc::new(Matcher {
             alternatives: alternatives.collect(),
             only_path: only_path.clone(),
@@ -89,7 +117,9 @@ pub(super) fn token<'d>(
     named: &NamedMatchers,
     notes: &mut Diagnostics,
 ) -> Option<(MatcherScope, &'d [Word])> {
-    let Some((first, rest)) = arguments.split_first() else { return Some((MatcherScope::All, arguments)) };
+    let Some((first, rest)) = arguments.split_first() else {
+        return Some((MatcherScope::All, arguments));
+    };
     if first.text == "*" {
         return Some((MatcherScope::All, rest));
     }
@@ -102,7 +132,11 @@ pub(super) fn token<'d>(
     if first.text.starts_with('@') {
         let Some(definition) = named.get(&first.text) else {
             let what = format!("there is no matcher `{}`", shown(&first.text));
-            return notes.error(&first.place, what, "define it in this block or in an enclosing one");
+            return notes.error(
+                &first.place,
+                what,
+                "define it in this block or in an enclosing one",
+            );
         };
         notes.include(&definition.notes);
         return Some((MatcherScope::Some(definition.matcher.clone()?), rest));

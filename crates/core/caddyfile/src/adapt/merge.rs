@@ -3,8 +3,8 @@
 use super::AdaptedConfig;
 use std::collections::BTreeSet;
 use twinsite_model::spec::{
-    AcmeSpec, AnnounceMode, ClusterSpec, DrillsSpec, HealthSpec, MediaSpec, PolicySpec, ProxySpec, RedisSpec,
-    SPEC_VERSION, Scheme, SessionsSpec, SiteSpec, TimingOverrides,
+    AcmeSpec, AnnounceMode, ClusterSpec, DrillsSpec, HealthSpec, MediaSpec, PolicySpec, ProxySpec,
+    RedisSpec, SPEC_VERSION, Scheme, SessionsSpec, SiteSpec, TimingOverrides,
 };
 use twinsite_model::{ClusterName, Profile};
 
@@ -42,20 +42,22 @@ impl AdaptedConfig {
         for ip in &mut spec.floating_ips {
             // A cluster may have other ports in place of 80 and 443, unless a site takes them for itself.
             let is_needed = |(_, scheme): &(u16, Scheme)| {
-                let is_used = self
-                    .routes
-                    .iter()
-                    .any(|route| route.matches.scheme == Some(*scheme) && route.matches.ports.is_empty());
+                let is_used = self.routes.iter().any(|route| {
+                    route.matches.scheme == Some(*scheme) && route.matches.ports.is_empty()
+                });
                 let serves = |port: &u16| {
                     ip.tls_ports.contains(port) == (*scheme == Scheme::Https)
                         && !self.ports.contains_key(port)
                 };
                 self.acme.is_some() || (is_used && !ip.ports.iter().any(serves))
             };
-            let ordinary = [(80, Scheme::Http), (443, Scheme::Https)].into_iter().filter(is_needed);
+            let ordinary = [(80, Scheme::Http), (443, Scheme::Https)]
+                .into_iter()
+                .filter(is_needed);
             let ports: Vec<_> = ordinary.chain(self.ports.clone()).collect();
-            for (port, scheme) in
-                ports.into_iter().filter(|(_, scheme)| *scheme == Scheme::Http || has_certificate)
+            for (port, scheme) in ports
+                .into_iter()
+                .filter(|(_, scheme)| *scheme == Scheme::Http || has_certificate)
             {
                 if !ip.ports.contains(&port) {
                     ip.ports.push(port);
@@ -75,7 +77,9 @@ impl AdaptedConfig {
 
     /// Removes the list of certificates from `[acme]` if it equals the default, which follows the routes.
     pub(super) fn shorten_acme(&mut self) {
-        let Some(mut spec) = self.minimal_spec() else { return };
+        let Some(mut spec) = self.minimal_spec() else {
+            return;
+        };
         let listed = spec.acme_certificates();
         if let Some(acme) = &mut spec.acme {
             acme.certificates.clear();
@@ -87,7 +91,11 @@ impl AdaptedConfig {
 
     /// Builds a minimal specification around these settings. Its findings about them hold for any other specification.
     pub(super) fn minimal_spec(&self) -> Option<ClusterSpec> {
-        let sites: BTreeSet<_> = self.upstreams.iter().map(|upstream| &upstream.site).collect();
+        let sites: BTreeSet<_> = self
+            .upstreams
+            .iter()
+            .map(|upstream| &upstream.site)
+            .collect();
         let site = |name| SiteSpec {
             name,
             witness: false,
@@ -128,7 +136,11 @@ fn merged(own: AcmeSpec, cluster: AcmeSpec) -> AcmeSpec {
     }
     let default = AcmeSpec::default();
     // An account and a profile belong to their authority.
-    let authority = if own.authorities() == default.authorities() { cluster.clone() } else { own.clone() };
+    let authority = if own.authorities() == default.authorities() {
+        cluster.clone()
+    } else {
+        own.clone()
+    };
     AcmeSpec {
         accept_terms: own.accept_terms,
         contact: pick(own.contact, &default.contact, cluster.contact),

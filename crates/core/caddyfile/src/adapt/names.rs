@@ -11,13 +11,21 @@ impl Names {
     /// Returns an unused name derived from `like`: `/socket.io/*` gives `socket-io`, and the next time `socket-io-2`.
     pub(super) fn free(&mut self, like: &str, otherwise: &str) -> String {
         let name = plain(like);
-        let name = if name.is_empty() { otherwise.to_owned() } else { name };
+        let name = if name.is_empty() {
+            otherwise.to_owned()
+        } else {
+            name
+        };
         let mut free = name.clone();
         let mut number = 1_usize;
         while !self.0.insert(free.clone()) {
             number += 1;
             let ending = format!("-{number}");
-            free = name.chars().take(NAME_LENGTH_MAX - ending.len()).chain(ending.chars()).collect();
+            free = name
+                .chars()
+                .take(NAME_LENGTH_MAX - ending.len())
+                .chain(ending.chars())
+                .collect();
         }
         free
     }

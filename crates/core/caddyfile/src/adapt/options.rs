@@ -22,7 +22,11 @@ pub(super) struct Options {
     pub(super) issuer: IssuerSettings,
 }
 
-pub(super) fn read(options: &[Directive], adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Options {
+pub(super) fn read(
+    options: &[Directive],
+    adapt_options: &AdaptOptions,
+    notes: &mut Diagnostics,
+) -> Options {
     let mut read = Options {
         trusted_proxies: Vec::new(),
         head_bytes_max: None,
@@ -46,8 +50,8 @@ impl Options {
             | "local_certs" | "key_type" | "preferred_chains" => {
                 self.issuer.line(option, notes);
             }
-            "skip_install_trust" | "ocsp_stapling" | "ocsp_interval" | "renew_interval" | "on_demand_tls"
-            | "cert_lifetime" => {
+            "skip_install_trust" | "ocsp_stapling" | "ocsp_interval" | "renew_interval"
+            | "on_demand_tls" | "cert_lifetime" => {
                 let what = format!("`{name}` has no meaning here");
                 notes.warn(
                     place,
@@ -66,7 +70,11 @@ impl Options {
             | "storage_check"
             | "metrics" => {
                 let what = format!("`{name}` has no meaning here");
-                notes.warn(place, what, "remove it; a node's own settings are in its node.toml");
+                notes.warn(
+                    place,
+                    what,
+                    "remove it; a node's own settings are in its node.toml",
+                );
             }
             "auto_https" => {
                 let word = line::one(option, "auto_https off", notes)?;
@@ -75,19 +83,38 @@ impl Options {
                     "disable_redirects" => self.redirects = false,
                     "disable_certs" => self.orders_certificates = false,
                     "ignore_loaded_certs" | "prefer_wildcard" => {}
-                    _ => return line::unknown("value", word, "write `off` or `disable_redirects`", notes),
+                    _ => {
+                        return line::unknown(
+                            "value",
+                            word,
+                            "write `off` or `disable_redirects`",
+                            notes,
+                        );
+                    }
                 }
             }
             "servers" => {
                 if !option.arguments.is_empty() {
                     let what = "the options of this listener apply to all listeners here";
-                    notes.warn(place, what, "write `servers {`, and check that they suit every port");
+                    notes.warn(
+                        place,
+                        what,
+                        "write `servers {`, and check that they suit every port",
+                    );
                 }
                 for one in option.block.iter().flatten() {
                     self.server(one, notes);
                 }
-                let find = |name: &str| option.block.iter().flatten().find(|one| one.name.text == name);
-                if let (Some(trusted), None) = (find("trusted_proxies"), find("trusted_proxies_strict")) {
+                let find = |name: &str| {
+                    option
+                        .block
+                        .iter()
+                        .flatten()
+                        .find(|one| one.name.text == name)
+                };
+                if let (Some(trusted), None) =
+                    (find("trusted_proxies"), find("trusted_proxies_strict"))
+                {
                     let what = "twinsite takes the right-most untrusted address of X-Forwarded-For; Caddy takes the left-most, which a client can forge";
                     notes.warn(
                         &trusted.name.place,
@@ -131,12 +158,20 @@ impl Options {
             "protocols" => {
                 let versions = line::some(one, "protocols h1 h2", notes)?;
                 if let Some(h3) = versions.iter().find(|version| version.text == "h3") {
-                    notes.warn(&h3.place, "twinsite supports no HTTP/3; clients use HTTP/2", "remove `h3`");
+                    notes.warn(
+                        &h3.place,
+                        "twinsite supports no HTTP/3; clients use HTTP/2",
+                        "remove `h3`",
+                    );
                 }
-                if versions.iter().all(|version| !version.text.starts_with("h2")) {
+                if versions
+                    .iter()
+                    .all(|version| !version.text.starts_with("h2"))
+                {
                     notes.warn(place, "twinsite always offers HTTP/2 too", "add `h2`");
                 }
-                let known = |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h2c" | "h3");
+                let known =
+                    |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h2c" | "h3");
                 if let Some(other) = versions.iter().find(known) {
                     return line::unknown("protocol", other, "write `h1` and `h2`", notes);
                 }
@@ -145,8 +180,10 @@ impl Options {
                 let headers = line::some(one, "client_ip_headers X-Forwarded-For", notes)?;
                 for (position, header) in headers.iter().enumerate() {
                     if !header.text.eq_ignore_ascii_case("x-forwarded-for") {
-                        let what =
-                            format!("the client's address cannot be read from `{}`", shown(&header.text));
+                        let what = format!(
+                            "the client's address cannot be read from `{}`",
+                            shown(&header.text)
+                        );
                         let remedy = "let the proxy in front send X-Forwarded-For";
                         // Caddy reads a later header only if the first is absent.
                         if position == 0 {
@@ -163,7 +200,11 @@ impl Options {
             }
             "timeouts" => {
                 let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] set the timeouts for clients";
-                notes.warn(place, "`timeouts` is not translated, so twinsite's own apply", remedy);
+                notes.warn(
+                    place,
+                    "`timeouts` is not translated, so twinsite's own apply",
+                    remedy,
+                );
             }
             "max_header_size" => {
                 let size = line::one(one, "max_header_size 128KB", notes)?;
@@ -171,12 +212,17 @@ impl Options {
                     .or_else(|| line::unknown("size", size, "write it as in `128KB`", notes))?;
                 let bytes = wanted.clamp(8 << 10, 1 << 20);
                 if bytes != wanted {
-                    notes.warn(&size.place, format!("the limit becomes {bytes} bytes"), "write 8KiB to 1MiB");
+                    notes.warn(
+                        &size.place,
+                        format!("the limit becomes {bytes} bytes"),
+                        "write 8KiB to 1MiB",
+                    );
                 }
                 self.head_bytes_max = self.head_bytes_max.max(bytes.try_into().ok());
             }
             "listener_wrappers" => {
-                let remedy = "remove it; `proxy_protocol_from` under [proxy] accepts the PROXY protocol";
+                let remedy =
+                    "remove it; `proxy_protocol_from` under [proxy] accepts the PROXY protocol";
                 return line::unknown("option", &one.name, remedy, notes);
             }
             _ => {
@@ -190,9 +236,16 @@ impl Options {
     /// `trusted_proxies static private_ranges 192.0.2.0/24`.
     fn trust(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         const FORM: &str = "trusted_proxies static 192.0.2.0/24 ...";
-        let [source, ranges @ ..] = line::some(one, FORM, notes)? else { return None };
+        let [source, ranges @ ..] = line::some(one, FORM, notes)? else {
+            return None;
+        };
         if source.text != "static" {
-            return line::unknown("source", source, "write `trusted_proxies static` and the ranges", notes);
+            return line::unknown(
+                "source",
+                source,
+                "write `trusted_proxies static` and the ranges",
+                notes,
+            );
         }
         if ranges.is_empty() {
             return line::usage_error(one, FORM, notes);

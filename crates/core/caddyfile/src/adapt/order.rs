@@ -6,7 +6,12 @@ use super::unsupported::ORDER;
 /// Sorts the directives of a block. Among those of one name, longer paths come first, and a matcher comes
 /// before no matcher. Ties keep the written order.
 pub(super) fn sort(items: &mut [Item<'_>]) {
-    items.sort_by_key(|item| ORDER.iter().position(|name| *name == item.name).unwrap_or(ORDER.len()));
+    items.sort_by_key(|item| {
+        ORDER
+            .iter()
+            .position(|name| *name == item.name)
+            .unwrap_or(ORDER.len())
+    });
     for same in items.chunk_by_mut(|a, b| a.name == b.name) {
         // `comes_before` is not a total order: a named matcher ties with two paths that do not tie with each
         // other. The result therefore depends on the algorithm. Caddy also uses insertion sort for lists of
@@ -39,5 +44,7 @@ fn comes_before(one: &Item<'_>, other: &Item<'_>) -> bool {
 }
 
 fn path<'i>(item: &'i Item<'_>) -> Option<&'i str> {
-    item.to.matcher().and_then(|matcher| matcher.only_path.as_deref())
+    item.to
+        .matcher()
+        .and_then(|matcher| matcher.only_path.as_deref())
 }

@@ -122,8 +122,7 @@ pub(super) fn read(
                 notes.warn(at, what, "use the same value for all routes");
             }
             _ => {
-                let what =
-                    "twinsite has one limit of idle connections, so this line applies to all upstreams";
+                let what = "twinsite has one limit of idle connections, so this line applies to all upstreams";
                 notes.warn(at, what, "check `idle_per_upstream_max` under [proxy]");
                 backends.idle.clone_from(&transport.idle);
             }
@@ -139,7 +138,12 @@ pub(super) fn read(
         }
         (None, Some(_)) => upstreams(&to, &transport, backends, notes)?,
         (Some(dynamic), None) => {
-            let indices = upstreams(&[&upstream::dynamic(dynamic, notes)?], &transport, backends, notes)?;
+            let indices = upstreams(
+                &[&upstream::dynamic(dynamic, notes)?],
+                &transport,
+                backends,
+                notes,
+            )?;
             for index in &indices {
                 backends.pool.make_dynamic(*index);
             }
@@ -147,7 +151,11 @@ pub(super) fn read(
         }
         (Some(_), Some(fixed)) => {
             let what = "Caddy uses this upstream only while the lookup of `dynamic` fails";
-            return notes.error(&fixed.place, what, "remove it: twinsite then keeps the last addresses");
+            return notes.error(
+                &fixed.place,
+                what,
+                "remove it: twinsite then keeps the last addresses",
+            );
         }
     };
     for index in &upstreams {
@@ -185,7 +193,9 @@ fn upstreams(
     for word in to {
         for address in upstream::addresses(word, notes).into_iter().flatten() {
             let (speaks, at) = match (&transport.speaks, address.speaks) {
-                (Some((declared, at)), own) if own.is_none_or(|own| own == *declared) => (*declared, at),
+                (Some((declared, at)), own) if own.is_none_or(|own| own == *declared) => {
+                    (*declared, at)
+                }
                 (Some((declared, _)), _) => {
                     let what = format!(
                         "`{}` conflicts with the protocol of `transport`: {declared:?}",
@@ -199,9 +209,14 @@ fn upstreams(
                 }
                 (None, own) => (own.unwrap_or(BackendProtocol::Http), &word.place),
             };
-            let index = backends.pool.add(&address, &word.place, (speaks, at), transport, notes)?;
+            let index = backends
+                .pool
+                .add(&address, &word.place, (speaks, at), transport, notes)?;
             if !seen.insert(index) {
-                let what = format!("`{}` names an upstream for the second time", shown(&word.text));
+                let what = format!(
+                    "`{}` names an upstream for the second time",
+                    shown(&word.text)
+                );
                 return notes.error(
                     &word.place,
                     what,
@@ -218,8 +233,16 @@ fn upstreams(
 fn weigh(line: &Directive, upstreams: &[usize], pool: &mut Pool, notes: &mut Diagnostics) {
     let words = line.arguments.get(1..).unwrap_or_default();
     if words.len() != upstreams.len() {
-        let what = format!("there are {} weights for {} upstreams", words.len(), upstreams.len());
-        notes.error::<()>(&line.name.place, what, "write one weight for each upstream, in their order");
+        let what = format!(
+            "there are {} weights for {} upstreams",
+            words.len(),
+            upstreams.len()
+        );
+        notes.error::<()>(
+            &line.name.place,
+            what,
+            "write one weight for each upstream, in their order",
+        );
         return;
     }
     for (word, index) in words.iter().zip(upstreams) {
@@ -247,7 +270,8 @@ impl<'d> ProxyParser<'d> {
                 for word in line::some(one, "unhealthy_status 5xx", notes)? {
                     let status = StatusPattern::try_from(word.text.clone()).ok();
                     let remedy = "write 200 to 599, or a class as in `5xx`";
-                    self.eject_status.push(status.or_else(|| line::unknown("status", word, remedy, notes))?);
+                    self.eject_status
+                        .push(status.or_else(|| line::unknown("status", word, remedy, notes))?);
                 }
             }
             "unhealthy_latency" => {
@@ -260,46 +284,61 @@ impl<'d> ProxyParser<'d> {
                     "`{}`: twinsite retries on at most two other upstreams, without delay",
                     one.name.text
                 );
-                let remedy = "remove it; `retry_percent` under [proxy] limits how many requests are retried";
+                let remedy =
+                    "remove it; `retry_percent` under [proxy] limits how many requests are retried";
                 notes.warn(place, what, remedy);
             }
             "header_up" | "header_down" => self.header(one, notes)?,
             "flush_interval" => {
                 line::one(one, "flush_interval -1", notes)?;
-                let what =
-                    "`flush_interval` has no meaning here: data from an upstream is forwarded immediately";
+                let what = "`flush_interval` has no meaning here: data from an upstream is forwarded immediately";
                 let remedy = "remove it; event streams and gRPC may be quiet, and other responses end after the route's `body_idle_timeout`";
                 notes.warn(place, what, remedy);
             }
-            name @ ("request_buffers" | "response_buffers" | "buffer_requests" | "buffer_responses"
-            | "max_buffer_size") => {
-                let what =
-                    format!("`{name}` was omitted: twinsite forwards each part of a body as it arrives");
-                notes.warn(place, what, "remove it, and check that the upstream accepts a body in chunks");
+            name @ ("request_buffers" | "response_buffers" | "buffer_requests"
+            | "buffer_responses" | "max_buffer_size") => {
+                let what = format!(
+                    "`{name}` was omitted: twinsite forwards each part of a body as it arrives"
+                );
+                notes.warn(
+                    place,
+                    what,
+                    "remove it, and check that the upstream accepts a body in chunks",
+                );
             }
             "verbose_logs" => notes.warn(place, "`verbose_logs` has no meaning here", "remove it"),
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;
                 let what = "`stream_timeout`: twinsite never closes an active WebSocket, however old it is";
-                notes.warn(place, what, "remove it; idle WebSockets are closed after `tunnel_idle_timeout`");
+                notes.warn(
+                    place,
+                    what,
+                    "remove it; idle WebSockets are closed after `tunnel_idle_timeout`",
+                );
             }
             "stream_close_delay" => {
                 line::one(one, "stream_close_delay DURATION", notes)?;
                 let what = "`stream_close_delay` has no meaning here: a new specification closes only WebSockets to removed upstreams";
                 notes.warn(place, what, "remove it");
             }
-            "transport" if self.transport.is_none() => self.transport = Some(Transport::read(one, notes)),
-            "transport" => return notes.error(place, "`transport` appears twice", "write one of them"),
+            "transport" if self.transport.is_none() => {
+                self.transport = Some(Transport::read(one, notes))
+            }
+            "transport" => {
+                return notes.error(place, "`transport` appears twice", "write one of them");
+            }
             "trusted_proxies" => {
                 let remedy = "write `servers { trusted_proxies static ... }` in the global options, which applies to all routes";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "rewrite" => {
-                let remedy = "write `rewrite * /PATH` before `reverse_proxy`, both in one `handle` block";
+                let remedy =
+                    "write `rewrite * /PATH` before `reverse_proxy`, both in one `handle` block";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "handle_response" | "replace_status" | "method" => {
-                let remedy = "remove it: twinsite passes on the method, the status and the body unchanged";
+                let remedy =
+                    "remove it: twinsite passes on the method, the status and the body unchanged";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             name if name.starts_with("health_") || name.starts_with("unhealthy_") => {
@@ -317,7 +356,8 @@ impl<'d> ProxyParser<'d> {
 
     fn header(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let name = &one.name.text;
-        let Some((field, values)) = one.arguments.split_first().filter(|_| one.block.is_none()) else {
+        let Some((field, values)) = one.arguments.split_first().filter(|_| one.block.is_none())
+        else {
             return line::usage_error(one, &format!("{name} FIELD VALUE"), notes);
         };
         if name == "header_up" {

@@ -12,7 +12,9 @@ use super::proxy::upstream::Upstream;
 use crate::adapt_options::AdaptOptions;
 use crate::location::SourceLocation;
 use twinsite_model::RouteName;
-use twinsite_model::spec::{MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Template, Variable};
+use twinsite_model::spec::{
+    MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Template, Variable,
+};
 
 /// A route and the source location of its handler.
 #[derive(Debug)]
@@ -34,21 +36,38 @@ pub(super) fn to_https(
     let to: Template = format!("https://{{host}}{port}{{uri}}").parse().ok()?;
     let spec = RouteSpec {
         hosts: hosts.to_vec(),
-        matches: MatchSpec { scheme: Some(Scheme::Http), ..MatchSpec::default() },
+        matches: MatchSpec {
+            scheme: Some(Scheme::Http),
+            ..MatchSpec::default()
+        },
         redirect: Some(RedirectSpec { to, status: 308 }),
         ..RouteSpec::new(RouteName::new(names.free("to-https", "to-https")).ok()?)
     };
-    Some(Route { spec, place: place.clone(), spread_by: None })
+    Some(Route {
+        spec,
+        place: place.clone(),
+        spread_by: None,
+    })
 }
 
 /// Builds the route for the hosts that have no site at a port.
 pub(super) fn other_hosts(port: u16, place: &SourceLocation, names: &mut Names) -> Option<Route> {
     let spec = RouteSpec {
-        matches: MatchSpec { ports: vec![port], ..MatchSpec::default() },
-        respond: Some(RespondSpec { status: 404, body: Template::default() }),
+        matches: MatchSpec {
+            ports: vec![port],
+            ..MatchSpec::default()
+        },
+        respond: Some(RespondSpec {
+            status: 404,
+            body: Template::default(),
+        }),
         ..RouteSpec::new(RouteName::new(names.free(&format!("port-{port}"), "port")).ok()?)
     };
-    Some(Route { spec, place: place.clone(), spread_by: None })
+    Some(Route {
+        spec,
+        place: place.clone(),
+        spread_by: None,
+    })
 }
 
 /// Builds the route that sends an empty 200 response when no directive handles the request.
@@ -59,17 +78,30 @@ pub(super) fn empty_response(
     notes: &mut Diagnostics,
 ) -> Option<Route> {
     let mut spec = base(way, "nothing", names)?;
-    spec.respond = Some(RespondSpec { status: 200, body: Template::default() });
-    spec.response_headers =
-        headers::combine(headers::in_response_order(way.answer.iter().map(AsRef::as_ref)), notes)?;
+    spec.respond = Some(RespondSpec {
+        status: 200,
+        body: Template::default(),
+    });
+    spec.response_headers = headers::combine(
+        headers::in_response_order(way.answer.iter().map(AsRef::as_ref)),
+        notes,
+    )?;
     add_rewrites(&mut spec, way);
-    Some(Route { spec, place: place.clone(), spread_by: None })
+    Some(Route {
+        spec,
+        place: place.clone(),
+        spread_by: None,
+    })
 }
 
 /// Builds a route with only its name and match conditions.
 fn base(way: &Branch<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpec> {
     let path = way.condition.paths.to_string();
-    let like = if way.condition.paths.is_any() { way.name } else { &path };
+    let like = if way.condition.paths.is_any() {
+        way.name
+    } else {
+        &path
+    };
     Some(RouteSpec {
         hosts: way.condition.hosts.clone(),
         path: path.clone(),
@@ -83,10 +115,18 @@ fn base(way: &Branch<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpe
 /// Gives the branch's rewrites to a route, in their shortest form. A direct response that cannot show them gets none.
 fn add_rewrites(spec: &mut RouteSpec, way: &Branch<'_>) {
     let shows_rewrite = |it: &Variable| {
-        matches!(it, Variable::Uri | Variable::Path | Variable::Query | Variable::Parameter(_))
+        matches!(
+            it,
+            Variable::Uri | Variable::Path | Variable::Query | Variable::Parameter(_)
+        )
     };
     let is_direct = spec.redirect.is_some() || spec.respond.is_some();
-    if is_direct && !spec.templates().flat_map(Template::variables).any(shows_rewrite) {
+    if is_direct
+        && !spec
+            .templates()
+            .flat_map(Template::variables)
+            .any(shows_rewrite)
+    {
         return;
     }
     let mut rewrites = way.rewrites.as_slice();
@@ -108,16 +148,26 @@ fn add_rewrites(spec: &mut RouteSpec, way: &Branch<'_>) {
 /// Checks that `{re.1}` can mean only one expression, because a route's variables have no names.
 fn check_captures(spec: &RouteSpec, place: &SourceLocation, notes: &mut Diagnostics) -> Option<()> {
     let tables = spec.matches.required_tables();
-    let paths = tables.iter().filter(|table| table.path_regex.is_some()).count();
+    let paths = tables
+        .iter()
+        .filter(|table| table.path_regex.is_some())
+        .count();
     let mut of_headers = tables.iter().flat_map(|table| table.header_regex.values());
     let is_clear = paths == 1 && of_headers.all(|regex| regex.compiled().captures_len() == 1);
     if is_clear
-        || !spec.templates().flat_map(Template::variables).any(|it| matches!(it, Variable::Capture(_)))
+        || !spec
+            .templates()
+            .flat_map(Template::variables)
+            .any(|it| matches!(it, Variable::Capture(_)))
     {
         return Some(());
     }
     let what = "a `{re...}` placeholder needs exactly one `path_regexp` on the way to this directive, and no group in a `header_regexp`";
-    notes.error(place, what, "put the directives with that placeholder into a `handle` block of their own")
+    notes.error(
+        place,
+        what,
+        "put the directives with that placeholder into a `handle` block of their own",
+    )
 }
 
 /// The context for building the route of a handler directive.
@@ -160,20 +210,32 @@ impl RouteBuilder<'_> {
                 spec.compress = way.compress.to_vec();
             }
             Handler::Files(server) => {
-                spec.files = Some(server.spec(way.root).or_else(|| missing_root(self.place, notes))?);
+                spec.files = Some(
+                    server
+                        .spec(way.root)
+                        .or_else(|| missing_root(self.place, notes))?,
+                );
                 spec.compress = way.compress.to_vec();
             }
             Handler::Proxy(rule) => {
                 self.to_upstreams(rule, way, &mut spec, notes)?;
-                spread_by = rule.has_several_instances.then(|| rule.policy_place.clone());
+                spread_by = rule
+                    .has_several_instances
+                    .then(|| rule.policy_place.clone());
             }
         }
         add_rewrites(&mut spec, way);
-        if spec.basic_auth.is_some() || !matches!(answer, Handler::Redirect(_) | Handler::Respond(_)) {
+        if spec.basic_auth.is_some()
+            || !matches!(answer, Handler::Redirect(_) | Handler::Respond(_))
+        {
             spec.error_pages = error_pages::of_route(&way.error_pages, way.root, notes)?;
         }
         check_captures(&spec, self.place, notes)?;
-        Some(Route { spec, place: self.place.clone(), spread_by })
+        Some(Route {
+            spec,
+            place: self.place.clone(),
+            spread_by,
+        })
     }
 
     fn to_upstreams(
@@ -183,7 +245,10 @@ impl RouteBuilder<'_> {
         spec: &mut RouteSpec,
         notes: &mut Diagnostics,
     ) -> Option<()> {
-        let named = rule.upstreams.iter().filter_map(|index| self.upstreams.get(*index));
+        let named = rule
+            .upstreams
+            .iter()
+            .filter_map(|index| self.upstreams.get(*index));
         spec.upstreams = named.map(|upstream| upstream.name.clone()).collect();
         rule.policy.put_into(spec);
         spec.body_bytes_max = way.body_bytes_max;

@@ -80,11 +80,28 @@ impl<'d> Sites<'d> {
         let mut certificates = Certificates::default();
         let mut list = Vec::new();
         for site in &document.sites {
-            list.extend(read_site(site, &mut known, &mut certificates, options, backends, notes));
+            list.extend(read_site(
+                site,
+                &mut known,
+                &mut certificates,
+                options,
+                backends,
+                notes,
+            ));
         }
-        let redirected = if options.redirects { redirected(&known) } else { BTreeMap::new() };
+        let redirected = if options.redirects {
+            redirected(&known)
+        } else {
+            BTreeMap::new()
+        };
         let is_behind_proxy = !options.trusted_proxies.is_empty();
-        Self { list, redirected, ports: ports(&known, notes), certificates, is_behind_proxy }
+        Self {
+            list,
+            redirected,
+            ports: ports(&known, notes),
+            certificates,
+            is_behind_proxy,
+        }
     }
 }
 
@@ -99,30 +116,46 @@ fn read_site<'d>(
     let place = &site.addresses.first()?.place;
     let mut targets: Vec<HostGroup> = Vec::new();
     let mut https_hosts = Vec::new();
-    let has_tls = site.directives.iter().any(|directive| directive.name.text == "tls");
+    let has_tls = site
+        .directives
+        .iter()
+        .any(|directive| directive.name.text == "tls");
     for word in &site.addresses {
-        let Some(address) = address::read(word, has_tls, notes) else { continue };
+        let Some(address) = address::read(word, has_tls, notes) else {
+            continue;
+        };
         if let Some((_, other)) = known.iter().find(|(other, _)| *other == address) {
-            let what = format!("`{}` is already a site at line {}", shown(&word.text), other.line);
+            let what = format!(
+                "`{}` is already a site at line {}",
+                shown(&word.text),
+                other.line
+            );
             notes.error::<()>(&word.place, what, "put both into one site");
             continue;
         }
         known.push((address.clone(), &word.place));
-        if address.host.as_ref().is_some_and(|host| host.starts_with('*')) {
+        if address
+            .host
+            .as_ref()
+            .is_some_and(|host| host.starts_with('*'))
+        {
             let what = format!(
                 "`{}`: the wildcard matches one label in Caddy, but any number of them in twinsite",
                 word.text
             );
-            notes.warn(&word.place, what, "list the hosts individually if that is not intended");
+            notes.warn(
+                &word.place,
+                what,
+                "list the hosts individually if that is not intended",
+            );
         }
         if address.scheme == Scheme::Https {
             https_hosts.push((address.host.clone(), &word.place));
         }
         let rank = rank(address.host.as_deref());
-        match targets
-            .iter_mut()
-            .find(|target| (target.scheme, target.port, target.rank) == (address.scheme, address.port, rank))
-        {
+        match targets.iter_mut().find(|target| {
+            (target.scheme, target.port, target.rank) == (address.scheme, address.port, rank)
+        }) {
             Some(target) => target.hosts.extend(address.host),
             None => {
                 targets.push(HostGroup {
@@ -135,12 +168,27 @@ fn read_site<'d>(
         }
     }
     certificates.add_site(&site.directives, &https_hosts, options, notes);
-    for directive in site.directives.iter().filter(|directive| directive.name.text == "log") {
-        let remedy = "remove it; `access_log` in the node.toml of each node writes a line for each request";
+    for directive in site
+        .directives
+        .iter()
+        .filter(|directive| directive.name.text == "log")
+    {
+        let remedy =
+            "remove it; `access_log` in the node.toml of each node writes a line for each request";
         notes.warn(&directive.name.place, "`log` has no meaning here", remedy);
     }
-    let items = directive::block(&site.directives, &NamedMatchers::new(), Level::Site, backends, notes);
-    Some(Site { place, targets, items })
+    let items = directive::block(
+        &site.directives,
+        &NamedMatchers::new(),
+        Level::Site,
+        backends,
+        notes,
+    );
+    Some(Site {
+        place,
+        targets,
+        items,
+    })
 }
 
 /// Returns the ports other than 80 and 443.
@@ -153,12 +201,24 @@ fn ports<'d>(
         let Some(port) = address.port else { continue };
         let (scheme, first) = *ports.entry(port).or_insert((address.scheme, *place));
         if scheme == address.scheme {
-            let keys = if scheme == Scheme::Https { "`ports` and `tls_ports`" } else { "`ports`" };
-            let remedy =
-                format!("add it to {keys} of the [[floating_ip]] (`--cluster` does), and to your firewall");
-            notes.warn(first, format!("the cluster must listen at port {port} for this site"), remedy);
+            let keys = if scheme == Scheme::Https {
+                "`ports` and `tls_ports`"
+            } else {
+                "`ports`"
+            };
+            let remedy = format!(
+                "add it to {keys} of the [[floating_ip]] (`--cluster` does), and to your firewall"
+            );
+            notes.warn(
+                first,
+                format!("the cluster must listen at port {port} for this site"),
+                remedy,
+            );
         } else {
-            let what = format!("port {port} serves both HTTP and HTTPS, here and at line {}", first.line);
+            let what = format!(
+                "port {port} serves both HTTP and HTTPS, here and at line {}",
+                first.line
+            );
             notes.error::<()>(place, what, "write the same scheme before both addresses");
         }
     }
@@ -169,13 +229,27 @@ fn ports<'d>(
 fn redirected(known: &[KnownAddress<'_>]) -> Redirects {
     let mut by_port = BTreeMap::new();
     for (address, place) in known {
-        let Address { scheme: Scheme::Https, host: Some(host), port } = address else { continue };
+        let Address {
+            scheme: Scheme::Https,
+            host: Some(host),
+            port,
+        } = address
+        else {
+            continue;
+        };
         let has_priority = |other: &Address| match other.scheme {
             Scheme::Http => other.port.is_none(),
             Scheme::Https => other.port < *port,
         };
-        if !known.iter().any(|(other, _)| other.host == address.host && has_priority(other)) {
-            by_port.entry(*port).or_insert_with(|| (Vec::new(), (*place).clone())).0.push(host.clone());
+        if !known
+            .iter()
+            .any(|(other, _)| other.host == address.host && has_priority(other))
+        {
+            by_port
+                .entry(*port)
+                .or_insert_with(|| (Vec::new(), (*place).clone()))
+                .0
+                .push(host.clone());
         }
     }
     by_port

@@ -37,7 +37,10 @@ fn document(text: &str) -> Document {
 
 /// Options that put all upstreams at one site.
 fn adapt_options() -> AdaptOptions {
-    AdaptOptions { site: Some("gra".parse().unwrap()), ..AdaptOptions::default() }
+    AdaptOptions {
+        site: Some("gra".parse().unwrap()),
+        ..AdaptOptions::default()
+    }
 }
 
 #[track_caller]
@@ -49,18 +52,29 @@ fn adapted(text: &str) -> AdaptedConfig {
 #[track_caller]
 fn errors(text: &str) -> Vec<String> {
     let format_error = |error: &AdaptError| {
-        assert!(!error.remedy.is_empty() && !error.to_string().contains('\n'), "{error}");
-        format!("{}:{}: {}", error.place.line, error.place.column, error.what)
+        assert!(
+            !error.remedy.is_empty() && !error.to_string().contains('\n'),
+            "{error}"
+        );
+        format!(
+            "{}:{}: {}",
+            error.place.line, error.place.column, error.what
+        )
     };
-    adapt(&document(text), &adapt_options()).unwrap_err().iter().map(format_error).collect()
+    adapt(&document(text), &adapt_options())
+        .unwrap_err()
+        .iter()
+        .map(format_error)
+        .collect()
 }
 
 /// Expects exactly one error, at `line:column`, that contains these words.
 #[track_caller]
 fn assert_error(text: &str, place: &str, words: &str) {
     let errors = errors(text);
-    let is_it =
-        errors.len() == 1 && errors[0].starts_with(&format!("{place}: ")) && errors[0].contains(words);
+    let is_it = errors.len() == 1
+        && errors[0].starts_with(&format!("{place}: "))
+        && errors[0].contains(words);
     assert!(is_it, "expected {place}: …{words}…, found {errors:#?}");
 }
 
@@ -81,7 +95,12 @@ fn line(route: &RouteSpec) -> String {
         Some(Scheme::Https) => "https",
         None => "any",
     };
-    let mut line = format!("{}: {scheme}://{}{}", route.name, route.hosts.join(","), route.path);
+    let mut line = format!(
+        "{}: {scheme}://{}{}",
+        route.name,
+        route.hosts.join(","),
+        route.path
+    );
     for port in &route.matches.ports {
         line += &format!(" :{port}");
     }
@@ -104,7 +123,13 @@ fn line(route: &RouteSpec) -> String {
 
 fn edits(sign: &str, edits: &HeaderEdits) -> String {
     let removed = edits.remove.iter().map(|name| format!(" {sign}-{name}"));
-    let set = edits.set.iter().map(|(name, value)| format!(" {sign}{name}={value}"));
-    let added = edits.add.iter().map(|(name, value)| format!(" {sign}+{name}={value}"));
+    let set = edits
+        .set
+        .iter()
+        .map(|(name, value)| format!(" {sign}{name}={value}"));
+    let added = edits
+        .add
+        .iter()
+        .map(|(name, value)| format!(" {sign}+{name}={value}"));
     removed.chain(set).chain(added).collect()
 }

@@ -30,18 +30,28 @@ impl Certificates {
     ) {
         let mut settings = options.issuer.inherited();
         let mut has_files = false;
-        for directive in directives.iter().filter(|directive| directive.name.text == "tls") {
+        for directive in directives
+            .iter()
+            .filter(|directive| directive.name.text == "tls")
+        {
             match directive.arguments.as_slice() {
                 [] => {}
                 [word] if word.text == "internal" => settings.is_internal = true,
                 [word] if word.text == "force_automate" => {}
                 [email] => settings.set_email(email, notes),
                 [chain, key] => {
-                    let host = hosts.iter().find_map(|(host, _)| host.as_deref()).unwrap_or_default();
+                    let host = hosts
+                        .iter()
+                        .find_map(|(host, _)| host.as_deref())
+                        .unwrap_or_default();
                     self.add_files([chain, key], host, &directive.name.place, notes);
                     has_files = true;
                 }
-                _ => drop(line::usage_error::<()>(directive, "tls /CERTIFICATE.pem /KEY.pem", notes)),
+                _ => drop(line::usage_error::<()>(
+                    directive,
+                    "tls /CERTIFICATE.pem /KEY.pem",
+                    notes,
+                )),
             }
             for one in directive.block.iter().flatten() {
                 if !settings.line(one, notes) {
@@ -65,19 +75,34 @@ impl Certificates {
                 Some(host) => self.orders.add(host, &settings, place, notes),
             };
             if let Err(reason) = ordered {
-                let remedy =
-                    "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in cluster.toml";
-                notes.warn(place, format!("no certificate is ordered for this HTTPS site: {reason}"), remedy);
+                let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in cluster.toml";
+                notes.warn(
+                    place,
+                    format!("no certificate is ordered for this HTTPS site: {reason}"),
+                    remedy,
+                );
             }
         }
     }
 
-    fn add_files(&mut self, files: [&Word; 2], host: &str, place: &SourceLocation, notes: &mut Diagnostics) {
-        let [Some(chain), Some(key)] = files.map(|file| line::absolute_path(file, notes)) else { return };
-        if !self.list.iter().any(|(other, _)| other.chain == chain && other.key == key)
+    fn add_files(
+        &mut self,
+        files: [&Word; 2],
+        host: &str,
+        place: &SourceLocation,
+        notes: &mut Diagnostics,
+    ) {
+        let [Some(chain), Some(key)] = files.map(|file| line::absolute_path(file, notes)) else {
+            return;
+        };
+        if !self
+            .list
+            .iter()
+            .any(|(other, _)| other.chain == chain && other.key == key)
             && let Ok(name) = CertificateName::new(self.names.free(host, "certificate"))
         {
-            self.list.push((CertificateSpec { name, chain, key }, place.clone()));
+            self.list
+                .push((CertificateSpec { name, chain, key }, place.clone()));
         }
     }
 }
@@ -88,14 +113,21 @@ fn handshake_option(one: &Directive, notes: &mut Diagnostics) -> Option<()> {
     let remedy = match name {
         "protocols" => {
             let versions = line::some(one, "protocols tls1.2 tls1.3", notes)?;
-            if let Some(other) =
-                versions.iter().find(|word| !matches!(word.text.as_str(), "tls1.2" | "tls1.3"))
+            if let Some(other) = versions
+                .iter()
+                .find(|word| !matches!(word.text.as_str(), "tls1.2" | "tls1.3"))
             {
                 return line::unknown("protocol", other, "write `tls1.2` and `tls1.3`", notes);
             }
-            if versions[0].text != "tls1.2" || versions.get(1).is_some_and(|max| max.text != "tls1.3") {
+            if versions[0].text != "tls1.2"
+                || versions.get(1).is_some_and(|max| max.text != "tls1.3")
+            {
                 let what = "twinsite offers both TLS 1.2 and TLS 1.3 to all clients";
-                notes.warn(place, what, "remove it, unless a policy of yours forbids one of them");
+                notes.warn(
+                    place,
+                    what,
+                    "remove it, unless a policy of yours forbids one of them",
+                );
             }
             return Some(());
         }

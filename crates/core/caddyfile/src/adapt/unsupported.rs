@@ -30,13 +30,16 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
     let (name, place) = (directive.name.text.as_str(), &directive.name.place);
     let remedy = match name {
         "log_skip" | "skip_log" | "log_name" | "log_append" => {
-            let remedy =
-                "remove it; `access_log` in the node.toml of each node writes a line for each request";
+            let remedy = "remove it; `access_log` in the node.toml of each node writes a line for each request";
             notes.warn(place, format!("`{name}` has no meaning here"), remedy);
             return None;
         }
         "tracing" | "push" => {
-            notes.warn(place, format!("`{name}` was omitted, which changes no response"), "remove it");
+            notes.warn(
+                place,
+                format!("`{name}` was omitted, which changes no response"),
+                "remove it",
+            );
             return None;
         }
         "php_fastcgi" | "templates" | "fs" | "acme_server" => {
@@ -45,7 +48,9 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
         "method" => "make the upstream accept the client's method",
         "map" | "vars" => "write each value where it is used, with a `handle` block for each case",
         "forward_auth" => "use `basic_auth`, or authenticate users in the upstream",
-        "intercept" | "copy_response" => "remove it: twinsite passes on the responses of upstreams unchanged",
+        "intercept" | "copy_response" => {
+            "remove it: twinsite passes on the responses of upstreams unchanged"
+        }
         "rate_limit" => {
             "limit requests in the upstream; a full node gives each client a fair share without any setting"
         }
@@ -56,15 +61,25 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
         "metrics" => "remove it: each node has its own metrics and log",
         "gzip" => "it belongs to Caddy 1; write `encode gzip`",
         "proxy" => &of_caddy_1(directive),
-        _ => &format!("remove it; the supported directives are {}, handle_path and tls", ORDER.join(", ")),
+        _ => &format!(
+            "remove it; the supported directives are {}, handle_path and tls",
+            ORDER.join(", ")
+        ),
     };
-    notes.error(place, format!("the directive `{}` is not supported", shown(name)), remedy)
+    notes.error(
+        place,
+        format!("the directive `{}` is not supported", shown(name)),
+        remedy,
+    )
 }
 
 /// Returns the remedy for `proxy FROM TO...`.
 fn of_caddy_1(directive: &Directive) -> String {
     let mut words = directive.arguments.iter().map(|word| shown(&word.text));
-    let matcher = words.next().filter(|from| from != "/").map(|from| format!("{from}*"));
+    let matcher = words
+        .next()
+        .filter(|from| from != "/")
+        .map(|from| format!("{from}*"));
     let arguments: Vec<_> = matcher.into_iter().chain(words).collect();
     format!(
         "it belongs to Caddy 1; write `reverse_proxy {}`, which needs neither `websocket` nor `transparent`",

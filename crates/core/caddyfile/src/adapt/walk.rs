@@ -33,10 +33,18 @@ pub(super) fn routes(
     adapt_options: &AdaptOptions,
     notes: &mut Diagnostics,
 ) -> Vec<Route> {
-    let mut targets: Vec<(&Site<'_>, &HostGroup)> =
-        sites.list.iter().flat_map(|site| site.targets.iter().map(move |target| (site, target))).collect();
+    let mut targets: Vec<(&Site<'_>, &HostGroup)> = sites
+        .list
+        .iter()
+        .flat_map(|site| site.targets.iter().map(move |target| (site, target)))
+        .collect();
     targets.sort_by_key(|(_, target)| {
-        (target.port.is_none(), target.port, target.scheme == Scheme::Http, target.rank)
+        (
+            target.port.is_none(),
+            target.port,
+            target.scheme == Scheme::Http,
+            target.rank,
+        )
     });
     let mut walk = Walker {
         upstreams,
@@ -58,8 +66,10 @@ pub(super) fn routes(
         }
         // The sites of 80 and 443 match any port, and must not be reached through this one.
         if let Some((site, last)) = at_port.last().filter(|(_, last)| !last.is_any()) {
-            walk.routes
-                .extend(last.port.and_then(|port| route::other_hosts(port, site.place, &mut walk.names)));
+            walk.routes.extend(
+                last.port
+                    .and_then(|port| route::other_hosts(port, site.place, &mut walk.names)),
+            );
         }
     }
     walk.redirect(redirected);
@@ -79,7 +89,10 @@ struct Block<'a> {
 
 impl<'a> Block<'a> {
     const fn new(items: &'a [Item<'a>]) -> Self {
-        Self { items, applied: Vec::new() }
+        Self {
+            items,
+            applied: Vec::new(),
+        }
     }
 }
 
@@ -99,16 +112,24 @@ impl<'a> Walker<'a, '_> {
         // A proxy in front may report HTTPS for a request that Caddy gives to an HTTP site.
         let is_sure = !is_behind_proxy || (target.port.is_none() && target.scheme == Scheme::Https);
         let scheme = is_sure.then_some(target.scheme);
-        let condition =
-            Condition { hosts: target.hosts.clone(), scheme, port: target.port, ..Condition::default() };
-        let way = Branch { condition, ..Branch::default() };
+        let condition = Condition {
+            hosts: target.hosts.clone(),
+            scheme,
+            port: target.port,
+            ..Condition::default()
+        };
+        let way = Branch {
+            condition,
+            ..Branch::default()
+        };
         self.blocks(site, vec![Block::new(&site.items)], way, &mut Vec::new());
     }
 
     fn redirect(&mut self, redirected: Option<&Redirects>) {
         for (port, (hosts, place)) in redirected.into_iter().flatten() {
             for hosts in hosts.chunks(ROUTE_HOSTS_MAX) {
-                self.routes.extend(route::to_https(hosts, *port, place, &mut self.names));
+                self.routes
+                    .extend(route::to_https(hosts, *port, place, &mut self.names));
             }
         }
     }
@@ -126,7 +147,11 @@ impl<'a> Walker<'a, '_> {
             self.steps += 1;
             if self.steps > STEPS_MAX || self.routes.len() > ROUTES_MAX {
                 let what = "these directives expand to more routes or branches than are allowed";
-                return self.error(site.place, what, "use fewer matchers, or `handle` blocks that respond");
+                return self.error(
+                    site.place,
+                    what,
+                    "use fewer matchers, or `handle` blocks that respond",
+                );
             }
             if way.condition.is_covered_by(done) {
                 return;
@@ -142,7 +167,9 @@ impl<'a> Walker<'a, '_> {
             if block.applied.contains(&item.name) {
                 continue;
             }
-            let Some(ways) = self.branches(item, &way) else { return };
+            let Some(ways) = self.branches(item, &way) else {
+                return;
+            };
             let Some(ways) = ways else {
                 if self.enter(item, &mut blocks, &mut way, done) {
                     continue;
@@ -160,7 +187,11 @@ impl<'a> Walker<'a, '_> {
                 }
                 if other.entered > ENTERED_MAX {
                     let what = "too many blocks with matchers follow each other without an answer";
-                    return self.error(item.place, what, "respond in each block, or use fewer blocks");
+                    return self.error(
+                        item.place,
+                        what,
+                        "respond in each block, or use fewer blocks",
+                    );
                 }
                 let mut blocks = blocks.clone();
                 if self.enter(item, &mut blocks, &mut other, done) {
@@ -197,16 +228,30 @@ impl<'a> Walker<'a, '_> {
     /// `Some(None)` means that it applies to the whole current branch. `None` means that a route cannot
     /// express the condition.
     #[allow(clippy::option_option)] // the outer `None` is an error, as in the other functions
-    fn branches(&mut self, item: &'a Item<'a>, way: &Branch<'a>) -> Option<Option<Vec<Branch<'a>>>> {
-        let MatcherScope::Some(matcher) = &item.to else { return Some(None) };
-        let name = if matcher.name.is_empty() { way.name } else { matcher.name.as_str() };
+    fn branches(
+        &mut self,
+        item: &'a Item<'a>,
+        way: &Branch<'a>,
+    ) -> Option<Option<Vec<Branch<'a>>>> {
+        let MatcherScope::Some(matcher) = &item.to else {
+            return Some(None);
+        };
+        let name = if matcher.name.is_empty() {
+            way.name
+        } else {
+            matcher.name.as_str()
+        };
         let mut ways = Vec::new();
         for wanted in &matcher.alternatives {
             match way.meet(wanted, item.place, self.notes)? {
                 Intersection::Never => {}
                 Intersection::Is(condition) if *condition == way.condition => return Some(None),
                 Intersection::Is(condition) => {
-                    ways.push(Branch { condition: *condition, name, ..way.clone() });
+                    ways.push(Branch {
+                        condition: *condition,
+                        name,
+                        ..way.clone()
+                    });
                 }
             }
         }
@@ -228,9 +273,14 @@ impl<'a> Walker<'a, '_> {
             adapt_options: self.adapt_options,
             place: item.place,
         };
-        self.routes.extend(answering.route(answer, &way, &mut self.names, self.notes));
+        self.routes
+            .extend(answering.route(answer, &way, &mut self.names, self.notes));
         done.push(way.condition);
-        if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) {
+        if !self
+            .reached
+            .iter()
+            .any(|reached| std::ptr::eq(*reached, item))
+        {
             self.reached.push(item);
         }
     }
@@ -241,7 +291,10 @@ impl<'a> Walker<'a, '_> {
             match &item.what {
                 DirectiveAction::Block(items) => self.warn_of_unreached(items),
                 DirectiveAction::Answer(_)
-                    if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) =>
+                    if !self
+                        .reached
+                        .iter()
+                        .any(|reached| std::ptr::eq(*reached, item)) =>
                 {
                     let what = format!(
                         "no request reaches this `{}`, because an earlier directive answers first",
@@ -264,7 +317,12 @@ impl<'a> Walker<'a, '_> {
             what,
             "write `respond 404`, or the intended response, at the end of the site",
         );
-        self.routes.extend(route::empty_response(&way, site.place, &mut self.names, self.notes));
+        self.routes.extend(route::empty_response(
+            &way,
+            site.place,
+            &mut self.names,
+            self.notes,
+        ));
         done.push(way.condition);
     }
 

@@ -28,18 +28,32 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Optio
     if view.awaits(&view.spec.nodes).is_some() {
         return Some(OperatorRefusal::LeaderYoung);
     }
-    let alarms: Vec<_> = alarms::conditions(view, me).iter().map(Alarm::as_str).collect();
+    let alarms: Vec<_> = alarms::conditions(view, me)
+        .iter()
+        .map(Alarm::as_str)
+        .collect();
     (!alarms.is_empty()).then_some(OperatorRefusal::Unwell(alarms))
 }
 
 /// Ends a drill that has timed out or whose runner has restarted, so that no drill blocks indefinitely.
 pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
     let drill = view.state.drill.as_ref()?;
-    let recorded = view.state.nodes.get(&drill.runner).map(|recorded| recorded.incarnation);
+    let recorded = view
+        .state
+        .nodes
+        .get(&drill.runner)
+        .map(|recorded| recorded.incarnation);
     let gone = recorded != Some(drill.incarnation);
     (gone || view.wall() >= drill.until).then(|| {
         let (drill, outcome) = (drill.id, DrillOutcome::Abandoned);
-        (Subject::Drill, Command::EndDrill { drill, outcome, summary: String::new() })
+        (
+            Subject::Drill,
+            Command::EndDrill {
+                drill,
+                outcome,
+                summary: String::new(),
+            },
+        )
     })
 }
 
@@ -53,7 +67,10 @@ pub(crate) fn wake(view: &View<'_>) -> Option<BootTime> {
 /// the log; an unresponsive one is not waited for.
 pub(crate) fn stop(view: &View<'_>, me: NodeId, reason: &str) -> Result<Command, OperatorRefusal> {
     let drill = view.state.drill.as_ref().ok_or(OperatorRefusal::NoDrill)?;
-    let notify_runner = Command::StopDrill { drill: drill.id, reason: reason.to_owned() };
+    let notify_runner = Command::StopDrill {
+        drill: drill.id,
+        reason: reason.to_owned(),
+    };
     if drill.runner == me {
         return Ok(notify_runner);
     }

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::closure::Closure;
-use twinsite_model::{BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Operation, SiteName};
+use twinsite_model::{
+    BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Operation, SiteName,
+};
 
 /// Interval between two judgements.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -37,29 +39,49 @@ impl EntranceJudge {
         }
 
         let mut commands = Vec::new();
-        for ip in view.spec.floating_ips.iter().filter(|ip| view.spec.may_close(ip)) {
-            let Some(first) = view.spec.first_entrance(ip) else { continue };
+        for ip in view
+            .spec
+            .floating_ips
+            .iter()
+            .filter(|ip| view.spec.may_close(ip))
+        {
+            let Some(first) = view.spec.first_entrance(ip) else {
+                continue;
+            };
             let Some((owner, second)) = reports_of_both(view, ip, first) else {
                 // Silence shows neither a cut nor a working link.
                 let why = view
                     .state
                     .closure(&ip.name)
                     .and_then(|closure| reason_to_open(view, first, closure, None));
-                commands.extend(why.map(|why| Command::OpenEntrance { ip: ip.name.clone(), why }));
+                commands.extend(why.map(|why| Command::OpenEntrance {
+                    ip: ip.name.clone(),
+                    why,
+                }));
                 continue;
             };
 
             let cut = cut_off(view, owner, second);
-            let known = before.get(&ip.name).filter(|(was_cut, _)| *was_cut == cut.is_some());
+            let known = before
+                .get(&ip.name)
+                .filter(|(was_cut, _)| *was_cut == cut.is_some());
             let since = known.map_or(view.now, |(_, since)| *since);
             self.links.insert(ip.name.clone(), (cut.is_some(), since));
             let (name, lasted) = (ip.name.clone(), view.now.since(since));
             commands.extend(match view.state.closure(&ip.name) {
-                Some(closure) => reason_to_open(view, first, closure, cut.is_none().then_some(lasted))
-                    .map(|why| Command::OpenEntrance { ip: name, why }),
+                Some(closure) => {
+                    reason_to_open(view, first, closure, cut.is_none().then_some(lasted))
+                        .map(|why| Command::OpenEntrance { ip: name, why })
+                }
                 None => cut
-                    .filter(|_| lasted >= view.timing.detection_time() && may_close_beside(view, first))
-                    .map(|why| Command::CloseEntrance { ip: name, why, is_manual: false }),
+                    .filter(|_| {
+                        lasted >= view.timing.detection_time() && may_close_beside(view, first)
+                    })
+                    .map(|why| Command::CloseEntrance {
+                        ip: name,
+                        why,
+                        is_manual: false,
+                    }),
             });
         }
         commands
@@ -79,11 +101,16 @@ fn reports_of_both<'v>(
 
 /// Returns what the node of a second entrance does not reach, although the owner of the first does.
 fn cut_off(view: &View<'_>, owner: &NodeReport, second: &NodeReport) -> Option<String> {
-    let site = view.site_of(owner.node).filter(|site| Some(*site) != view.site_of(second.node))?;
+    let site = view
+        .site_of(owner.node)
+        .filter(|site| Some(*site) != view.site_of(second.node))?;
     let name = view.name(second.node);
-    if reaches_site(view, owner, site) == Some(true) && reaches_site(view, second, site) == Some(false) {
+    if reaches_site(view, owner, site) == Some(true)
+        && reaches_site(view, second, site) == Some(false)
+    {
         Some(format!("{name} reaches no instance at {site}"))
-    } else if reaches_redis(view, owner) == Some(true) && reaches_redis(view, second) == Some(false) {
+    } else if reaches_redis(view, owner) == Some(true) && reaches_redis(view, second) == Some(false)
+    {
         Some(format!("{name} does not reach the Redis that {site} uses"))
     } else {
         None
@@ -92,19 +119,37 @@ fn cut_off(view: &View<'_>, owner: &NodeReport, second: &NodeReport) -> Option<S
 
 /// Whether a node finds any upstream of a site healthy; `None` if it has probed none.
 fn reaches_site(view: &View<'_>, report: &NodeReport, site: &SiteName) -> Option<bool> {
-    let upstreams = view.spec.upstreams.iter().filter(|upstream| upstream.site == *site);
-    upstreams.filter_map(|upstream| view.leader_term.opinions.is_good(report.node, &upstream.name)).max()
+    let upstreams = view
+        .spec
+        .upstreams
+        .iter()
+        .filter(|upstream| upstream.site == *site);
+    upstreams
+        .filter_map(|upstream| {
+            view.leader_term
+                .opinions
+                .is_good(report.node, &upstream.name)
+        })
+        .max()
 }
 
 /// Whether a node reaches the managed primary and the session store; `None` if it uses neither.
 fn reaches_redis(view: &View<'_>, report: &NodeReport) -> Option<bool> {
-    let primary = view.state.redis.usable().and_then(|primary| report.redis.access.get(&primary.node));
+    let primary = view
+        .state
+        .redis
+        .usable()
+        .and_then(|primary| report.redis.access.get(&primary.node));
     let store = match report.store {
         StoreView::Reachable => Some(true),
         StoreView::Unreachable { .. } => Some(false),
         StoreView::Embedded => None,
     };
-    primary.map(|access| *access == RedisAccess::Reached).into_iter().chain(store).min()
+    primary
+        .map(|access| *access == RedisAccess::Reached)
+        .into_iter()
+        .chain(store)
+        .min()
 }
 
 /// Whether the clients can be sent to the first entrance.
@@ -125,17 +170,22 @@ fn reason_to_open(
     working: Option<Duration>,
 ) -> Option<String> {
     let running = view.operation(&first.name);
-    let is_down =
-        matches!(service::of(view, first), Service::Down(_)) && !running.is_some_and(Operation::is_planned);
+    let is_down = matches!(service::of(view, first), Service::Down(_))
+        && !running.is_some_and(Operation::is_planned);
     // A failover can end between two judgements.
-    let later_owner = view.owner(&first.name).filter(|owner| owner.since > closure.since);
+    let later_owner = view
+        .owner(&first.name)
+        .filter(|owner| owner.since > closure.since);
     let last_move = running.or_else(|| view.state.move_to(&first.name, later_owner?));
     if is_down || last_move.is_some_and(|operation| !operation.is_planned()) {
         let is_kept = DisabledRules::for_thread().has(DisabledRule::EntranceStaysClosed);
         return (!is_kept).then(|| format!("{} has failed", first.name));
     }
     // Each closure makes its clients reconnect, so a link that fails again and again must work for longer.
-    let back_off = view.timing.detection_time().saturating_mul(2_u32.saturating_pow(closure.repeats));
+    let back_off = view
+        .timing
+        .detection_time()
+        .saturating_mul(2_u32.saturating_pow(closure.repeats));
     (!closure.is_manual && working? >= back_off.min(BACK_OFF_MAX))
         .then(|| "it is no longer cut off from the active site".to_owned())
 }

@@ -15,12 +15,22 @@ fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
     if DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
         return Some(newest);
     }
-    let common = view.state.nodes.values().map(|recorded| recorded.format_max).min()?.min(newest);
+    let common = view
+        .state
+        .nodes
+        .values()
+        .map(|recorded| recorded.format_max)
+        .min()?
+        .min(newest);
     if common <= view.state.format {
         return None;
     }
     // A running member may have an older program, so it gets the time to report, and to be recorded.
-    let mut unrecorded = view.spec.nodes.iter().filter(|node| !view.state.nodes.contains_key(&node.id));
+    let mut unrecorded = view
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| !view.state.nodes.contains_key(&node.id));
     let are_absent = unrecorded.all(|node| {
         let report = view.report_of_any_incarnation(node.id);
         let will_be_recorded = report.is_some_and(|report| report.format_max >= view.state.format);

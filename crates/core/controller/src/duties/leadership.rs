@@ -18,21 +18,29 @@ impl NodeReport {
     /// Returns the reported fault that hinders a leader, if any. One that no client can cause comes first.
     pub fn leader_fault(&self) -> Option<(FaultKind, &str)> {
         let kinds = [FaultKind::Disk, FaultKind::Clock, FaultKind::Descriptors];
-        kinds.into_iter().find_map(|kind| Some((kind, self.faults.get(&kind)?.as_str())))
+        kinds
+            .into_iter()
+            .find_map(|kind| Some((kind, self.faults.get(&kind)?.as_str())))
     }
 
     /// Whether the node may be unable to store a vote, or to accept a new leader's connection.
     pub fn may_miss_elections(&self) -> bool {
-        self.faults.contains_key(&FaultKind::Disk) || self.faults.contains_key(&FaultKind::Descriptors)
+        self.faults.contains_key(&FaultKind::Disk)
+            || self.faults.contains_key(&FaultKind::Descriptors)
     }
 }
 
 /// Returns the order in which voters stand for election. Nodes with the same state compute the same order,
 /// which only affects speed. Empty without a specification.
 pub fn election_order(state: &State) -> Vec<NodeId> {
-    let Some(spec) = &state.spec else { return Vec::new() };
+    let Some(spec) = &state.spec else {
+        return Vec::new();
+    };
     let owned = |node: &NodeSpec| {
-        let sites = spec.floating_ips.iter().filter_map(|ip| state.owner_site(&ip.name));
+        let sites = spec
+            .floating_ips
+            .iter()
+            .filter_map(|ip| state.owner_site(&ip.name));
         sites.filter(|site| **site == node.site).count()
     };
     let mut voters: Vec<_> = spec.nodes.iter().filter(|node| node.kind.votes()).collect();
@@ -80,7 +88,11 @@ pub(crate) struct TransferPlanner {
 impl TransferPlanner {
     /// Returns the node that should take over the leadership now, and records the attempt. Otherwise returns the time
     /// of the next check, if any.
-    pub(crate) fn next(&mut self, view: &View<'_>, me: NodeId) -> Result<Transfer, Option<BootTime>> {
+    pub(crate) fn next(
+        &mut self,
+        view: &View<'_>,
+        me: NodeId,
+    ) -> Result<Transfer, Option<BootTime>> {
         self.observe(view, me);
         let (timing, interval) = (view.timing, transfer_interval(view));
         // A failed transfer leaves the cluster leaderless for up to two elections, which must fit into a lease.
@@ -88,19 +100,26 @@ impl TransferPlanner {
         if worst_hole >= timing.lease {
             return Err(None);
         }
-        let since = self.tried_at.unwrap_or_default().max(view.leader_term.elected_at);
+        let since = self
+            .tried_at
+            .unwrap_or_default()
+            .max(view.leader_term.elected_at);
         if view.now < since + interval {
             return Err(Some(since + interval));
         }
         let fault = fault_of(view, me).filter(|(kind, _)| self.may_step_down(view, *kind));
         // The fault itself may keep an owner from renewing, so a faulty leader waits only for a limited time.
-        let deadline = fault.and(self.own_fault_since).map(|since| since + interval);
+        let deadline = fault
+            .and(self.own_fault_since)
+            .map(|since| since + interval);
         let is_quiet = view.leader_term.is_idle() && owners_are_healthy(view);
         if !is_quiet && deadline.is_none_or(|deadline| view.now < deadline) {
             return Err(deadline);
         }
         let mine = leader_cost(view, view.node(me).ok_or(None)?);
-        let best = self.best_successor(view, me, |node| fault.is_some() || leader_cost(view, node) < mine)?;
+        let best = self.best_successor(view, me, |node| {
+            fault.is_some() || leader_cost(view, node) < mine
+        })?;
         self.tried_at = Some(view.now);
         if let Some((FaultKind::Descriptors, _)) = fault {
             self.tried_for_descriptors = Some((self.term, view.now));
@@ -139,7 +158,8 @@ impl TransferPlanner {
                 .get(&voter.id)
                 .is_none_or(|(incarnation, _)| *incarnation != report.incarnation)
             {
-                self.well_since.insert(voter.id, (report.incarnation, view.now));
+                self.well_since
+                    .insert(voter.id, (report.incarnation, view.now));
             }
         }
     }
@@ -160,8 +180,13 @@ impl TransferPlanner {
     ) -> Result<&'a NodeSpec, Option<BootTime>> {
         let others = view.voters().filter(|node| node.id != me);
         let able = others.filter(|node| is_wanted(node) && can_lead(view, me, node.id));
-        let able: Vec<_> = able.filter_map(|node| Some((node, self.eligible_at(view, node.id)?))).collect();
-        let eligible = able.iter().filter(|(_, at)| view.now >= *at).map(|(node, _)| *node);
+        let able: Vec<_> = able
+            .filter_map(|node| Some((node, self.eligible_at(view, node.id)?)))
+            .collect();
+        let eligible = able
+            .iter()
+            .filter(|(_, at)| view.now >= *at)
+            .map(|(node, _)| *node);
         let best = eligible.min_by_key(|node| (leader_cost(view, node), node.id));
         best.ok_or_else(|| able.iter().map(|(_, at)| *at).min())
     }
@@ -186,24 +211,31 @@ fn owners_are_healthy(view: &View<'_>) -> bool {
         return false;
     }
     let named = view.spec.floating_ips.iter().map(|ip| &ip.name);
-    named.filter_map(|ip| Some((ip, view.state.floating_ips.get(ip)?))).all(|(ip, entry)| {
-        let recently = |owner: &twinsite_model::Owner| {
-            let last = view.leader_term.lease_manager.last_grant(ip, owner.token);
-            last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew)
-        };
-        entry.operation.is_none() && entry.owner.as_ref().is_none_or(recently)
-    })
+    named
+        .filter_map(|ip| Some((ip, view.state.floating_ips.get(ip)?)))
+        .all(|(ip, entry)| {
+            let recently = |owner: &twinsite_model::Owner| {
+                let last = view.leader_term.lease_manager.last_grant(ip, owner.token);
+                last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew)
+            };
+            entry.operation.is_none() && entry.owner.as_ref().is_none_or(recently)
+        })
 }
 
 /// Whether a node is live, caught up, and reaches a quorum and every voter that this leader reaches. In a
 /// partial partition, a leader that reaches fewer nodes would consider the others dead. A voter with a fault
 /// does not count for that quorum, because it may be unable to store its vote or to accept the connection.
 fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
-    let Some(report) = view.contact(node).heard() else { return false };
+    let Some(report) = view.contact(node).heard() else {
+        return false;
+    };
     let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);
     let mut voters = view.voters();
     let of = voters.clone().count();
-    let heard = voters.clone().filter(|voter| hears(voter.id) && fault_of(view, voter.id).is_none()).count();
+    let heard = voters
+        .clone()
+        .filter(|voter| hears(voter.id) && fault_of(view, voter.id).is_none())
+        .count();
     let heard_here = |other: &NodeSpec| other.id == me || !view.contact(other.id).is_silent();
     let hears_no_less = voters.all(|voter| !heard_here(voter) || hears(voter.id));
     !report.draining && report.applied >= view.state.revision && heard > of / 2 && hears_no_less

@@ -10,6 +10,8 @@ pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
     let is_due = view.state.lease_bound() != LeaseBound::of(view.timing)
         && view.state.format >= Format::EXCLUSIONS
         && view.leader_term.lease_manager.all_fenced_at() <= view.now + view.timing.wait();
-    let command = Command::ForgetLongerLeases { spec_changed: view.state.spec_changed() };
+    let command = Command::ForgetLongerLeases {
+        spec_changed: view.state.spec_changed(),
+    };
     is_due.then_some((Subject::LongerLeases, command))
 }

@@ -8,7 +8,9 @@ use crate::report::report_interval;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{BootTime, Command, FloatingIpName, Format, NodeId, Outage, Step, Token, WallTime};
+use twinsite_model::{
+    BootTime, Command, FloatingIpName, Format, NodeId, Outage, Step, Token, WallTime,
+};
 
 /// Shortest outage that counts without a failover. A client's connection attempt outlasts a shorter gap.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
@@ -69,17 +71,27 @@ impl OutageMeter {
         }
         // Without a majority, the others may have another leader and another owner.
         if !view.leader_term.caught_up || !alarms::hears_majority(view, me) {
-            self.addresses.values_mut().for_each(|meter| meter.was_served = false);
+            self.addresses
+                .values_mut()
+                .for_each(|meter| meter.was_served = false);
             return self.next_round;
         }
         for ip in &view.spec.floating_ips {
             if !self.addresses.contains_key(&ip.name) {
-                self.addresses.insert(ip.name.clone(), AddressMeter::new(view, ip));
+                self.addresses
+                    .insert(ip.name.clone(), AddressMeter::new(view, ip));
             }
-            let Some(meter) = self.addresses.get_mut(&ip.name) else { continue };
-            if is_due || !meter.was_served || view.operation(&ip.name).is_some() || is_released(view, ip) {
+            let Some(meter) = self.addresses.get_mut(&ip.name) else {
+                continue;
+            };
+            if is_due
+                || !meter.was_served
+                || view.operation(&ip.name).is_some()
+                || is_released(view, ip)
+            {
                 let outage = meter.measure(view, ip);
-                self.unrecorded.extend(outage.filter(|_| view.state.format >= Format::EXCLUSIONS));
+                self.unrecorded
+                    .extend(outage.filter(|_| view.state.format >= Format::EXCLUSIONS));
             }
         }
         self.next_round
@@ -88,7 +100,9 @@ impl OutageMeter {
     /// Returns the command that records the measured outages, if there are any.
     pub(crate) fn command(&mut self) -> Option<Command> {
         self.proposed = self.unrecorded.len();
-        (self.proposed > 0).then(|| Command::RecordOutages { outages: self.unrecorded.clone() })
+        (self.proposed > 0).then(|| Command::RecordOutages {
+            outages: self.unrecorded.clone(),
+        })
     }
 
     /// Notes that the last command was applied.
@@ -125,12 +139,23 @@ impl AddressMeter {
         });
         let of_move = || {
             let operation = operation.filter(|_| !is_new && !ip.provider.is_routed())?;
-            let began = operation.step(Step::Fence)?.started.minus(operation.detection);
-            let has_arrived = operation.step(Step::Observe).is_some_and(|step| step.finished.is_some());
+            let began = operation
+                .step(Step::Fence)?
+                .started
+                .minus(operation.detection);
+            let has_arrived = operation
+                .step(Step::Observe)
+                .is_some_and(|step| step.finished.is_some());
             let is_known = last.is_some_and(|last| last.ended > Some(began));
             (!is_known && (!has_arrived || !operation.is_planned())).then(|| {
                 let cause = cause(view, ip, &Failure::Vacant(None));
-                let outage = Outage { ip: ip.name.clone(), began, ended: None, is_lower_bound: false, cause };
+                let outage = Outage {
+                    ip: ip.name.clone(),
+                    began,
+                    ended: None,
+                    is_lower_bound: false,
+                    cause,
+                };
                 RunningOutage {
                     outage,
                     has_failover: !operation.is_planned(),
@@ -140,15 +165,24 @@ impl AddressMeter {
             })
         };
         let running = recorded.or_else(of_move);
-        Self { is_new: is_new && running.is_none(), running, ..Self::default() }
+        Self {
+            is_new: is_new && running.is_none(),
+            running,
+            ..Self::default()
+        }
     }
 
     /// Returns an outage that is to be recorded now.
     fn measure(&mut self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<Outage> {
         let owner = view.owner(&ip.name).filter(|owner| {
-            service::holds(view, ip, owner) && provider_calls::receiver(view, ip) == Some(owner.node)
+            service::holds(view, ip, owner)
+                && provider_calls::receiver(view, ip) == Some(owner.node)
         });
-        let since = |token| self.held_since.filter(|(known, _)| *known == token).unwrap_or((token, view.now));
+        let since = |token| {
+            self.held_since
+                .filter(|(known, _)| *known == token)
+                .unwrap_or((token, view.now))
+        };
         self.held_since = owner.map(|owner| since(owner.token));
         let service = service::of(view, ip);
         if self.running.is_none() && !self.is_new {
@@ -163,9 +197,17 @@ impl AddressMeter {
         }
         // After a power cut, the failover can begin before the reports show the time without a quorum.
         if self.served_at.is_none()
-            && self.running.as_ref().is_some_and(|running| !running.is_recorded)
-            && let Some(earlier) = self.begin(view, ip, &service).filter(|it| it.is_lower_bound)
-            && let Some(running) = self.running.as_mut().filter(|it| earlier.began < it.outage.began)
+            && self
+                .running
+                .as_ref()
+                .is_some_and(|running| !running.is_recorded)
+            && let Some(earlier) = self
+                .begin(view, ip, &service)
+                .filter(|it| it.is_lower_bound)
+            && let Some(running) = self
+                .running
+                .as_mut()
+                .filter(|it| earlier.began < it.outage.began)
         {
             running.outage = earlier;
         }
@@ -177,13 +219,19 @@ impl AddressMeter {
         let (running, operation) = (self.running.as_mut()?, view.operation(&ip.name));
         running.has_failover |= operation.is_some_and(|it| !it.is_planned());
         // The start of a short outage gets no entry of its own, which would delay the entries of the move.
-        let is_due = !running.is_recorded && running.outage.length(view.wall()) >= alarms::delay(view);
+        let is_due =
+            !running.is_recorded && running.outage.length(view.wall()) >= alarms::delay(view);
         running.is_recorded |= is_due;
         is_due.then(|| running.outage.clone())
     }
 
     fn begin(&self, view: &View<'_>, ip: &FloatingIpSpec, service: &Service) -> Option<Outage> {
-        let last_end = view.state.outages.last(&ip.name).and_then(|last| last.ended).unwrap_or_default();
+        let last_end = view
+            .state
+            .outages
+            .last(&ip.name)
+            .and_then(|last| last.ended)
+            .unwrap_or_default();
         let outage = |began: WallTime, is_lower_bound, cause| {
             Some(Outage {
                 ip: ip.name.clone(),
@@ -193,32 +241,47 @@ impl AddressMeter {
                 cause,
             })
         };
-        let gap = (!self.was_served).then(|| self.unserved_without_quorum(view, ip)).flatten();
+        let gap = (!self.was_served)
+            .then(|| self.unserved_without_quorum(view, ip))
+            .flatten();
         let gap = gap.filter(|began| *began > last_end);
         // The owner of a routed address may have served without a quorum, and only it can tell.
         let is_certain = !ip.provider.is_routed()
-            || view.owner(&ip.name).is_some_and(|owner| view.leader_term.report(owner.node).is_some());
+            || view
+                .owner(&ip.name)
+                .is_some_and(|owner| view.leader_term.report(owner.node).is_some());
         if let Some(began) = gap.filter(|_| is_certain) {
             return outage(began, true, "there was no quorum".to_owned());
         }
-        let Service::Down(failure) = service else { return None };
+        let Service::Down(failure) = service else {
+            return None;
+        };
         let (began, is_lower_bound) = match self.served_at {
             _ if gap.is_some() => (view.now, true),
-            _ if self.was_served && is_released(view, ip) && !ip.provider.is_routed() => (view.now, false),
+            _ if self.was_served && is_released(view, ip) && !ip.provider.is_routed() => {
+                (view.now, false)
+            }
             Some(at) => (at, false),
             // The former leader has fallen silent together with the owner.
-            None if was_lost_with_leader(view, ip) => {
-                (view.leader_term.elected_at - view.timing.election_max, false)
-            }
+            None if was_lost_with_leader(view, ip) => (
+                view.leader_term.elected_at - view.timing.election_max,
+                false,
+            ),
             None => (view.now, true),
         };
-        outage(view.wall_at(began), is_lower_bound, cause(view, ip, failure))
+        outage(
+            view.wall_at(began),
+            is_lower_bound,
+            cause(view, ip, failure),
+        )
     }
 
     /// Returns the time at which the owner's lease had ended, if no voter knew of a quorum since the last evidence of service.
     fn unserved_without_quorum(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
         let (mut from, mut until) = (WallTime(0), view.wall());
-        let reports = view.voters().filter_map(|node| view.leader_term.report(node.id));
+        let reports = view
+            .voters()
+            .filter_map(|node| view.leader_term.report(node.id));
         // The last report of a lost node is from before the gap.
         for (at, report) in reports.filter(|(at, _)| view.now.since(*at) <= view.timing.lease) {
             let gap = report.quorum_gap?;
@@ -228,8 +291,11 @@ impl AddressMeter {
         let timing = view.timing;
         // A node learns of a quorum only with the response to a report.
         let uncertainty = report_interval(timing) + timing.heartbeat;
-        let serves_for =
-            if ip.provider.is_routed() { 2 * timing.lease + timing.election_max } else { timing.lease };
+        let serves_for = if ip.provider.is_routed() {
+            2 * timing.lease + timing.election_max
+        } else {
+            timing.lease
+        };
         let began = from.plus(uncertainty + serves_for).min(until);
         let is_news = match self.served_at {
             Some(at) => view.wall_at(at) <= began,
@@ -240,15 +306,25 @@ impl AddressMeter {
 
     fn end(&mut self, view: &View<'_>) -> Option<Outage> {
         let running = self.running.take()?;
-        let arrived = self.held_since.map(|(_, at)| at).filter(|at| view.now.since(*at) <= PROBE_DELAY_MAX);
-        let arrived = arrived.map(|at| view.wall_at(at)).filter(|at| *at >= running.outage.began);
+        let arrived = self
+            .held_since
+            .map(|(_, at)| at)
+            .filter(|at| view.now.since(*at) <= PROBE_DELAY_MAX);
+        let arrived = arrived
+            .map(|at| view.wall_at(at))
+            .filter(|at| *at >= running.outage.began);
         let ended = arrived.unwrap_or_else(|| view.wall());
-        running.counts(ended).then_some(Outage { ended: Some(ended), ..running.outage })
+        running.counts(ended).then_some(Outage {
+            ended: Some(ended),
+            ..running.outage
+        })
     }
 }
 
 fn was_lost_with_leader(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
-    let is_silent = view.owner(&ip.name).is_some_and(|owner| view.leader_term.report(owner.node).is_none());
+    let is_silent = view
+        .owner(&ip.name)
+        .is_some_and(|owner| view.leader_term.report(owner.node).is_none());
     is_silent && view.operation(&ip.name).is_none()
 }
 
@@ -256,7 +332,10 @@ fn was_lost_with_leader(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
 fn is_released(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
     view.owner(&ip.name).is_some_and(|owner| {
         view.leader_term.lease_manager.is_released(&ip.name, owner)
-            || (owner.revoked && view.operation(&ip.name).is_some_and(|it| it.detection.is_zero()))
+            || (owner.revoked
+                && view
+                    .operation(&ip.name)
+                    .is_some_and(|it| it.detection.is_zero()))
     })
 }
 
@@ -264,7 +343,10 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, failure: &Failure) -> String {
     match failure {
         Failure::Broken { node, why } => format!("{} could not serve it: {why}", view.name(*node)),
         Failure::NoCertificate => "there was no certificate".to_owned(),
-        Failure::Vacant(node) => match (view.operation(&ip.name).and_then(|it| it.evidence.first()), node) {
+        Failure::Vacant(node) => match (
+            view.operation(&ip.name).and_then(|it| it.evidence.first()),
+            node,
+        ) {
             (Some(evidence), _) => evidence.clone(),
             (None, Some(node)) => format!("{} stopped serving it", view.name(*node)),
             (None, None) => "it had no owner".to_owned(),

@@ -8,7 +8,10 @@ use twinsite_model::Command;
 
 /// Returns the commands that record one node's report.
 pub(crate) fn from_report(view: &View<'_>, report: &NodeReport) -> Vec<(Subject, Command)> {
-    incarnation(view, report).into_iter().chain(announced(view, report)).collect()
+    incarnation(view, report)
+        .into_iter()
+        .chain(announced(view, report))
+        .collect()
 }
 
 /// Returns the command that records a new incarnation. A report from an earlier incarnation is stale and is ignored.
@@ -21,15 +24,17 @@ fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command
         return None; // The command would be rejected; `rules::unfit` explains that to operators.
     }
     let known = view.state.nodes.get(&report.node);
-    known.is_none_or(|recorded| recorded.incarnation < report.incarnation).then(|| {
-        let command = Command::RecordIncarnation {
-            node: report.node,
-            incarnation: report.incarnation,
-            format_max: report.format_max,
-            version: report.version.clone(),
-        };
-        (Subject::Incarnation(report.node), command)
-    })
+    known
+        .is_none_or(|recorded| recorded.incarnation < report.incarnation)
+        .then(|| {
+            let command = Command::RecordIncarnation {
+                node: report.node,
+                incarnation: report.incarnation,
+                format_max: report.format_max,
+                version: report.version.clone(),
+            };
+            (Subject::Incarnation(report.node), command)
+        })
 }
 
 /// Returns the command that records announcements which differ from the state. Several nodes may read an
@@ -49,12 +54,22 @@ fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)>
         return None;
     }
     for other in view.heard_reports().flat_map(|other| &other.announced) {
-        if agreed.get(&other.upstream).is_some_and(|seen| seen.address != other.address) {
+        if agreed
+            .get(&other.upstream)
+            .is_some_and(|seen| seen.address != other.address)
+        {
             agreed.remove(&other.upstream);
         }
     }
-    let news: Vec<_> =
-        agreed.into_values().map(|seen| (seen.upstream.clone(), seen.address, seen.token)).collect();
-    (!news.is_empty())
-        .then_some((Subject::Announced, Command::RecordAnnounced { by: report.node, announced: news }))
+    let news: Vec<_> = agreed
+        .into_values()
+        .map(|seen| (seen.upstream.clone(), seen.address, seen.token))
+        .collect();
+    (!news.is_empty()).then_some((
+        Subject::Announced,
+        Command::RecordAnnounced {
+            by: report.node,
+            announced: news,
+        },
+    ))
 }

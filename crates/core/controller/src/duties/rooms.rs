@@ -12,8 +12,9 @@ pub(crate) const TOUCH_MAX: usize = 512;
 /// Returns the maintenance interval for the rooms of the embedded store.
 pub(crate) fn interval(view: &View<'_>) -> Option<Duration> {
     let sessions = &view.spec.sessions;
-    (sessions.store == SessionStoreKind::Embedded)
-        .then(|| (sessions.room_ttl.0 / 8).clamp(Duration::from_millis(500), Duration::from_mins(1)))
+    (sessions.store == SessionStoreKind::Embedded).then(|| {
+        (sessions.room_ttl.0 / 8).clamp(Duration::from_millis(500), Duration::from_mins(1))
+    })
 }
 
 /// Confirms rooms in use, and expires those that have been unused for the configured time.
@@ -24,7 +25,9 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
     let token = view.state.session_token();
     // Rooms are placed and confirmed at the state's time, which only the leader advances.
     let late = view.wall().since(view.state.wall) >= ttl / 8;
-    let tick = late.then_some(Command::ExpireRooms { before: WallTime(0) });
+    let tick = late.then_some(Command::ExpireRooms {
+        before: WallTime(0),
+    });
     // Select rooms in use that were not confirmed recently. Those closest to expiry come first.
     let mut stale: Vec<(WallTime, RoomKey)> = view
         .leader_term
@@ -35,12 +38,21 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
         .collect();
     stale.sort_unstable();
     let stale: Vec<_> = stale.into_iter().map(|(_, room)| room).collect();
-    let touches = stale.chunks(TOUCH_MAX).map(|rooms| Command::TouchRooms { rooms: rooms.to_vec(), token });
+    let touches = stale.chunks(TOUCH_MAX).map(|rooms| Command::TouchRooms {
+        rooms: rooms.to_vec(),
+        token,
+    });
     let before = rooms_before(view.wall(), ttl);
     let expire = before.filter(|before| {
-        pins.iter().any(|(room, pin)| pin.touched < *before && !view.leader_term.rooms_in_use.contains(room))
+        pins.iter().any(|(room, pin)| {
+            pin.touched < *before && !view.leader_term.rooms_in_use.contains(room)
+        })
     });
     // Touches come first in the log. If they arrive late, live rooms are pinned again at their current instance.
     let expire = expire.map(|before| Command::ExpireRooms { before });
-    tick.into_iter().chain(touches).chain(expire).map(|command| (Subject::Rooms, command)).collect()
+    tick.into_iter()
+        .chain(touches)
+        .chain(expire)
+        .map(|command| (Subject::Rooms, command))
+        .collect()
 }

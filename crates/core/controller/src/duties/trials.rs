@@ -25,34 +25,63 @@ pub(crate) struct TrialJudge {
 impl TrialJudge {
     /// Returns the command that ends the trial, if that is due.
     pub(crate) fn judge(&mut self, view: &View<'_>, me: NodeId) -> Option<Command> {
-        let trial = view.state.running_trial().filter(|_| view.now >= self.next_judgement)?;
+        let trial = view
+            .state
+            .running_trial()
+            .filter(|_| view.now >= self.next_judgement)?;
         self.next_judgement = view.now + INTERVAL;
         if !view.settled() || !alarms::hears_majority(view, me) {
             self.failing = None;
             return None;
         }
-        let is_moving = view.spec.floating_ips.iter().any(|ip| view.operation(&ip.name).is_some());
+        let is_moving = view
+            .spec
+            .floating_ips
+            .iter()
+            .any(|ip| view.operation(&ip.name).is_some());
         let Some(failure) = problems::all(view, me).into_iter().find(is_failure) else {
             // A move may only interrupt a failure.
             self.failing.take_if(|_| !is_moving);
-            let is_unknown =
-                view.spec.floating_ips.iter().any(|ip| service::of(view, ip) == Service::Unknown);
-            let wait = if is_unknown || is_moving { EVIDENCE_WAIT_MAX } else { Duration::ZERO };
+            let is_unknown = view
+                .spec
+                .floating_ips
+                .iter()
+                .any(|ip| service::of(view, ip) == Service::Unknown);
+            let wait = if is_unknown || is_moving {
+                EVIDENCE_WAIT_MAX
+            } else {
+                Duration::ZERO
+            };
             let is_over = view.wall() >= trial.until.plus(wait);
-            return is_over.then_some(Command::EndTrial { trial: trial.revision, failure: None });
+            return is_over.then_some(Command::EndTrial {
+                trial: trial.revision,
+                failure: None,
+            });
         };
-        let since = self.failing.filter(|(of, _)| *of == trial.revision).map_or(view.now, |(_, since)| since);
+        let since = self
+            .failing
+            .filter(|(of, _)| *of == trial.revision)
+            .map_or(view.now, |(_, since)| since);
         self.failing = Some((trial.revision, since));
         (view.now >= since + FAILURE_MIN.max(alarms::delay(view))).then(|| {
             let failure = Some(failure.cause.direct().title(view.state));
-            Command::EndTrial { trial: trial.revision, failure }
+            Command::EndTrial {
+                trial: trial.revision,
+                failure,
+            }
         })
     }
 }
 
 /// The first certificate is no failure while its order runs.
 fn is_failure(problem: &Problem) -> bool {
-    let Cause::Change { effects, later_changes: 0 } = &problem.cause else { return false };
+    let Cause::Change {
+        effects,
+        later_changes: 0,
+    } = &problem.cause
+    else {
+        return false;
+    };
     let is_ordering = effects[..] == [Cause::NoCertificate { has_failed: false }];
     problem.is_critical && !is_ordering
 }

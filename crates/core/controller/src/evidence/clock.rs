@@ -36,23 +36,43 @@ pub(crate) struct ClusterClock {
 impl ClusterClock {
     /// Returns the cluster's time, given this node's clocks.
     pub(crate) fn time(&self, now: BootTime, wall: WallTime) -> WallTime {
-        let Some(estimate) = self.estimate(now) else { return wall };
+        let Some(estimate) = self.estimate(now) else {
+            return wall;
+        };
         if !self.can_correct {
             return wall.max(estimate);
         }
-        if wall.since(estimate).max(estimate.since(wall)) <= TOLERANCE { wall } else { estimate }
+        if wall.since(estimate).max(estimate.since(wall)) <= TOLERANCE {
+            wall
+        } else {
+            estimate
+        }
     }
 
     /// Without corrections the estimate runs slightly slow, so that the real time catches up with it.
     fn estimate(&self, now: BootTime) -> Option<WallTime> {
         let (time, at) = self.anchor?;
         let passed = now.since(at);
-        Some(time.plus(if self.can_correct { passed } else { passed / 8 * 7 }))
+        Some(time.plus(if self.can_correct {
+            passed
+        } else {
+            passed / 8 * 7
+        }))
     }
 
     /// Updates the estimate from the state and this node's clocks.
-    pub(crate) fn observe(&mut self, now: BootTime, wall: WallTime, state: &State, me: NodeId, leads: bool) {
-        let seen = (state.clock_corrections, state.nodes.get(&me).map(|recorded| recorded.incarnation));
+    pub(crate) fn observe(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+        me: NodeId,
+        leads: bool,
+    ) {
+        let seen = (
+            state.clock_corrections,
+            state.nodes.get(&me).map(|recorded| recorded.incarnation),
+        );
         let (corrections, recorded) = std::mem::replace(&mut self.seen, seen);
         let can_correct = state.format >= Format::FOUNDING;
         let is_corrected = corrections != seen.0;
@@ -73,7 +93,8 @@ impl ClusterClock {
             self.anchor = Some((wall, now));
         }
         let differs = leads && can_correct && !agrees;
-        self.differs_since = differs.then(|| self.differs_since.filter(|_| !is_corrected).unwrap_or(now));
+        self.differs_since =
+            differs.then(|| self.differs_since.filter(|_| !is_corrected).unwrap_or(now));
     }
 
     /// Whether other proposals must wait. Their times would be wrong after the pending correction.
@@ -97,18 +118,28 @@ impl Controller {
         state: &State,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let Some(leader_term) = &self.leader_term else { return };
-        let has_lasted = self.clock.differs_since.is_some_and(|since| now.since(since) >= CORRECT_AFTER);
+        let Some(leader_term) = &self.leader_term else {
+            return;
+        };
+        let has_lasted = self
+            .clock
+            .differs_since
+            .is_some_and(|since| now.since(since) >= CORRECT_AFTER);
         // The node reports this fault if a majority has another time.
         let own_report = leader_term.report(self.me);
-        let is_wrong = own_report.is_some_and(|(_, report)| report.faults.contains_key(&FaultKind::Clock));
+        let is_wrong =
+            own_report.is_some_and(|(_, report)| report.faults.contains_key(&FaultKind::Clock));
         // A pending proposal carries the former time, and could enter the log after the correction.
         if !self.clock.is_correcting && (!has_lasted || is_wrong || !leader_term.is_idle()) {
             return;
         }
         let time = self.clock.time(now, wall);
         let to = if is_wrong { time } else { wall };
-        let command = Command::CorrectClock { after: state.clock_corrections, to };
-        self.clock.is_correcting |= self.propose_own(now, time, &Subject::Clock, vec![command], effects);
+        let command = Command::CorrectClock {
+            after: state.clock_corrections,
+            to,
+        };
+        self.clock.is_correcting |=
+            self.propose_own(now, time, &Subject::Clock, vec![command], effects);
     }
 }

@@ -19,23 +19,35 @@ use twinsite_model::{BootTime, NodeId};
 
 /// Returns the grade of a candidate, and its start.
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> (Grade, BootTime) {
-    let grade = findings(view, ip, node).first().map_or(Grade::Good, |finding| finding.grade);
+    let grade = findings(view, ip, node)
+        .first()
+        .map_or(Grade::Good, |finding| finding.grade);
     let known = view.leader_term.grades.get(&(ip.name.clone(), node));
-    known.copied().filter(|(known, _)| *known == grade).unwrap_or((grade, view.now))
+    known
+        .copied()
+        .filter(|(known, _)| *known == grade)
+        .unwrap_or((grade, view.now))
 }
 
 /// Returns the worst fault of a node itself.
 pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
-    findings(view, ip, node).into_iter().find(Finding::is_node_fault)
+    findings(view, ip, node)
+        .into_iter()
+        .find(Finding::is_node_fault)
 }
 
 /// Returns the worst fault that another candidate does not share. Only that is a reason to avoid a node.
 pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
-    findings(view, ip, node).into_iter().filter(Finding::is_node_fault).find(|own| {
-        let is_as_bad = |other: &Finding| other.evidence.is_like(own.evidence) && other.grade <= own.grade;
-        own.evidence == Evidence::Unable
-            || others(view, ip, node).any(|other| !findings(view, ip, other).iter().any(is_as_bad))
-    })
+    findings(view, ip, node)
+        .into_iter()
+        .filter(Finding::is_node_fault)
+        .find(|own| {
+            let is_as_bad =
+                |other: &Finding| other.evidence.is_like(own.evidence) && other.grade <= own.grade;
+            own.evidence == Evidence::Unable
+                || others(view, ip, node)
+                    .any(|other| !findings(view, ip, other).iter().any(is_as_bad))
+        })
 }
 
 /// Returns the worst effect on the clients of an address.
@@ -43,8 +55,14 @@ pub(crate) fn impact(view: &View<'_>, ip: &FloatingIpSpec) -> Impact {
     if view.refuses_probes(&ip.name) {
         return Impact::Served;
     }
-    let Some(owner) = view.owner(&ip.name) else { return Impact::NotServed };
-    findings(view, ip, owner.node).iter().map(|finding| finding.impact).min().unwrap_or(Impact::Served)
+    let Some(owner) = view.owner(&ip.name) else {
+        return Impact::NotServed;
+    };
+    findings(view, ip, owner.node)
+        .iter()
+        .map(|finding| finding.impact)
+        .min()
+        .unwrap_or(Impact::Served)
 }
 
 /// Returns the other candidates that report.
@@ -61,15 +79,23 @@ pub(crate) fn others<'v>(
 pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Finding> {
     let mut found = match view.contact(node) {
         Contact::Heard(report) => own_findings(view, ip, report),
-        Contact::Awaited { .. } => vec![Finding::unknown("it has not reported to the new leader yet")],
+        Contact::Awaited { .. } => vec![Finding::unknown(
+            "it has not reported to the new leader yet",
+        )],
         Contact::Silent => vec![Finding::unknown("it does not report")],
     };
     found.retain(|finding| !finding.evidence.is_disabled());
     // The delay for failing probes begins when the carrier is back. A closed entrance refuses them on purpose.
-    let has_carrier = found.iter().all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier));
+    let has_carrier = found
+        .iter()
+        .all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier));
     if has_carrier && !view.refuses_probes(&ip.name) {
         let from_outside = Outside::of(view, ip).findings(node);
-        found.extend(from_outside.into_iter().filter(|finding| !finding.evidence.is_disabled()));
+        found.extend(
+            from_outside
+                .into_iter()
+                .filter(|finding| !finding.evidence.is_disabled()),
+        );
     }
     found.sort_by_key(|finding| finding.grade);
     found
@@ -77,8 +103,12 @@ pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Ve
 
 fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<Finding> {
     let dead = |evidence, why: &str| Finding::new(Grade::Dead, evidence, Impact::NotServed, why);
-    let impaired = |evidence, why: &str| Finding::new(Grade::Impaired, evidence, Impact::Served, why);
-    let unable = report.floating_ips.get(&ip.name).and_then(|seen| seen.unable.as_ref());
+    let impaired =
+        |evidence, why: &str| Finding::new(Grade::Impaired, evidence, Impact::Served, why);
+    let unable = report
+        .floating_ips
+        .get(&ip.name)
+        .and_then(|seen| seen.unable.as_ref());
     let found = [
         unable.map(|why| dead(Evidence::Unable, why)),
         own_path(view, ip, report.node),
@@ -107,7 +137,13 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         _ => return (!is_owner).then(|| Finding::unknown("its path to clients is not measured")),
     };
     let lacks_router = |node| {
-        matches!(path(node), Some(PathView::Broken { fault: LostRoute | NoRoute | GatewaySilent, .. }))
+        matches!(
+            path(node),
+            Some(PathView::Broken {
+                fault: LostRoute | NoRoute | GatewaySilent,
+                ..
+            })
+        )
     };
     let differs = others(view, ip, node).any(|other| path(other) == Some(&PathView::Good));
     let grade = match fault {
@@ -125,11 +161,19 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         NoRoute if is_owner => Grade::Dead,
         NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,
     };
-    Some(Finding::new(grade, Evidence::Path(fault), Impact::NotServed, why))
+    Some(Finding::new(
+        grade,
+        Evidence::Path(fault),
+        Impact::NotServed,
+        why,
+    ))
 }
 
 /// Whether clients may have used up a resource that the node's own probes need.
 fn is_exhausted(report: &NodeReport) -> bool {
     let lacks = |kind| report.faults.contains_key(&kind);
-    report.load.is_full || report.load.is_busy || lacks(FaultKind::Ports) || lacks(FaultKind::Descriptors)
+    report.load.is_full
+        || report.load.is_busy
+        || lacks(FaultKind::Ports)
+        || lacks(FaultKind::Descriptors)
 }

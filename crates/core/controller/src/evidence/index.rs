@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::state::shared_map::changed_keys;
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, State, UpstreamName, Verdict, WallTime};
+use twinsite_model::{
+    ClusterSpec, FloatingIpName, NodeId, SiteName, State, UpstreamName, Verdict, WallTime,
+};
 
 /// Number of a site's upstreams in each health state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,8 +41,10 @@ impl SiteHealth {
         if let Some(counter) = self.counter(state.verdict(upstream)) {
             *counter += 1;
         }
-        self.changed =
-            state.verdicts.get(upstream).map_or(self.changed, |record| record.since.max(self.changed));
+        self.changed = state
+            .verdicts
+            .get(upstream)
+            .map_or(self.changed, |record| record.since.max(self.changed));
     }
 }
 
@@ -74,7 +78,9 @@ impl Index {
     /// Updates the index from the state.
     pub(crate) fn refresh(&mut self, state: &State) -> Changes {
         let mut changes = Changes::default();
-        let Some(spec) = &state.spec else { return changes };
+        let Some(spec) = &state.spec else {
+            return changes;
+        };
         changes.spec = self.state.spec_changed() != state.spec_changed();
         if !changes.spec && self.state.revision == state.revision {
             return changes;
@@ -92,17 +98,38 @@ impl Index {
     }
 
     fn rebuild(&mut self, spec: &ClusterSpec, state: &State) {
-        self.nodes = spec.nodes.iter().enumerate().map(|(place, node)| (node.id, place)).collect();
-        self.ips = spec.floating_ips.iter().enumerate().map(|(place, ip)| (ip.name.clone(), place)).collect();
-        let sites = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), upstream.site.clone()));
+        self.nodes = spec
+            .nodes
+            .iter()
+            .enumerate()
+            .map(|(place, node)| (node.id, place))
+            .collect();
+        self.ips = spec
+            .floating_ips
+            .iter()
+            .enumerate()
+            .map(|(place, ip)| (ip.name.clone(), place))
+            .collect();
+        let sites = spec
+            .upstreams
+            .iter()
+            .map(|upstream| (upstream.name.clone(), upstream.site.clone()));
         self.upstream_sites = Arc::new(sites.collect());
         let of_tcp = spec.upstreams.iter().filter(|upstream| upstream.is_tcp());
         self.tcp_upstreams = Arc::new(of_tcp.map(|upstream| upstream.name.clone()).collect());
         let interval = spec.health.interval_for(spec.upstreams.len());
-        self.probe_round = interval.saturating_mul(2).saturating_add(spec.health.timeout.0);
-        self.health = spec.sites.iter().map(|site| (site.name.clone(), SiteHealth::default())).collect();
+        self.probe_round = interval
+            .saturating_mul(2)
+            .saturating_add(spec.health.timeout.0);
+        self.health = spec
+            .sites
+            .iter()
+            .map(|site| (site.name.clone(), SiteHealth::default()))
+            .collect();
         for upstream in spec.http_upstreams() {
-            let Some(health) = self.health.get_mut(&upstream.site) else { continue };
+            let Some(health) = self.health.get_mut(&upstream.site) else {
+                continue;
+            };
             health.upstreams += 1;
             health.add(state, &upstream.name);
         }
@@ -111,10 +138,17 @@ impl Index {
     /// Updates the counts for the upstreams whose verdict or drain changed, and returns those upstreams.
     fn count_verdicts(&mut self, before: &State, state: &State) -> Vec<UpstreamName> {
         let drains = changed_keys(&before.drains, &state.drains);
-        let changed: BTreeSet<_> = changed_keys(&before.verdicts, &state.verdicts).chain(drains).collect();
+        let changed: BTreeSet<_> = changed_keys(&before.verdicts, &state.verdicts)
+            .chain(drains)
+            .collect();
         for upstream in &changed {
-            let site = self.upstream_sites.get(*upstream).filter(|_| !self.tcp_upstreams.contains(*upstream));
-            let Some(health) = site.and_then(|site| self.health.get_mut(site)) else { continue };
+            let site = self
+                .upstream_sites
+                .get(*upstream)
+                .filter(|_| !self.tcp_upstreams.contains(*upstream));
+            let Some(health) = site.and_then(|site| self.health.get_mut(site)) else {
+                continue;
+            };
             if let Some(counter) = health.counter(before.verdict(upstream)) {
                 *counter -= 1;
             }
@@ -125,10 +159,16 @@ impl Index {
 
     fn count_owners(&mut self, spec: &ClusterSpec, state: &State) {
         let expected = |site: &SiteName| Some((site.clone(), state.expected_announcement(site)?));
-        self.announcements = spec.sites.iter().filter_map(|site| expected(&site.name)).collect();
+        self.announcements = spec
+            .sites
+            .iter()
+            .filter_map(|site| expected(&site.name))
+            .collect();
         self.owned.clear();
         for ip in &spec.floating_ips {
-            let place = state.owner(&ip.name).and_then(|owner| self.nodes.get(&owner.node));
+            let place = state
+                .owner(&ip.name)
+                .and_then(|owner| self.nodes.get(&owner.node));
             if let Some(node) = place.and_then(|place| spec.nodes.get(*place)) {
                 *self.owned.entry(node.site.clone()).or_default() += 1;
             }

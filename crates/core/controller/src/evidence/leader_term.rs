@@ -14,8 +14,8 @@ use std::time::Duration;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{
-    BootTime, FloatingIpName, Incarnation, NodeId, OperationId, ProviderCallId, RedisIncarnation, Revision,
-    RoomKey, SharedMap, State, Step, Timing, Token, WallTime,
+    BootTime, FloatingIpName, Incarnation, NodeId, OperationId, ProviderCallId, RedisIncarnation,
+    Revision, RoomKey, SharedMap, State, Step, Timing, Token, WallTime,
 };
 
 /// Initial and maximum back-off before a proposal on the same subject is retried.
@@ -149,7 +149,14 @@ pub(crate) struct PendingProposal {
 impl PendingProposal {
     /// Creates an automatic proposal of the controller.
     pub(crate) fn own(subject: Subject) -> Self {
-        Self { subject, revokes: None, fails_over: false, call: None, attests: None, calls_off: None }
+        Self {
+            subject,
+            revokes: None,
+            fails_over: false,
+            call: None,
+            attests: None,
+            calls_off: None,
+        }
     }
 }
 
@@ -232,16 +239,22 @@ impl LeaderTerm {
         if known.is_none_or(|(_, known)| known.incarnation <= report.incarnation) {
             self.opinions.take(now, &report);
         }
-        if known.is_some_and(|(_, known)| (known.incarnation, known.seq) >= (report.incarnation, report.seq))
-        {
+        if known.is_some_and(|(_, known)| {
+            (known.incarnation, known.seq) >= (report.incarnation, report.seq)
+        }) {
             return ReportChange::None;
         }
         (report.upstreams, *report.vote_changes) = Default::default(); // They are stored only once, as votes.
-        for seen in report.floating_ips.values_mut().filter(|seen| seen.held.is_some()) {
+        for seen in report
+            .floating_ips
+            .values_mut()
+            .filter(|seen| seen.held.is_some())
+        {
             // A holder's probe of itself never leaves the host.
             seen.outside = None;
         }
-        self.rooms_in_use.extend(std::mem::take(&mut report.rooms_in_use));
+        self.rooms_in_use
+            .extend(std::mem::take(&mut report.rooms_in_use));
         let same = known.is_some_and(|(at, known)| {
             now < *at + report_freshness(timing)
                 && known.incarnation == report.incarnation
@@ -263,13 +276,20 @@ impl LeaderTerm {
         }
         if let Some(server) = report.redis.server {
             // Reports queue up while this node is frozen or the network stalls. Those right after a gap may be as old as the gap.
-            let gap =
-                self.report_gaps.get(&report.node).filter(|(_, to)| now <= *to + timing.round_trip_max());
+            let gap = self
+                .report_gaps
+                .get(&report.node)
+                .filter(|(_, to)| now <= *to + timing.round_trip_max());
             let sent = gap.map_or(now, |(from, _)| *from) - timing.round_trip_max();
-            self.redis_servers.insert(report.node, (sent - server.age, server));
+            self.redis_servers
+                .insert(report.node, (sent - server.age, server));
         }
         self.reports.insert(report.node, (now, report));
-        if same { ReportChange::Observations } else { ReportChange::Fitness }
+        if same {
+            ReportChange::Observations
+        } else {
+            ReportChange::Fitness
+        }
     }
 
     /// Records that a guardian reported the exit of an incarnation.
@@ -280,7 +300,9 @@ impl LeaderTerm {
 
     /// Whether a guardian reported the exit of this incarnation.
     pub(crate) fn has_ended(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.ended_incarnations.get(&node).is_some_and(|ended| incarnation <= *ended)
+        self.ended_incarnations
+            .get(&node)
+            .is_some_and(|ended| incarnation <= *ended)
     }
 
     /// Returns the latest report of a node, with its arrival time.
@@ -320,15 +342,23 @@ impl LeaderTerm {
         if state.retired_nodes.len() != self.removals.0 {
             self.removals = (state.retired_nodes.len(), Some(now));
         }
-        let redis = (state.redis.token(), state.redis.switch.as_ref().map(|switch| switch.fenced));
+        let redis = (
+            state.redis.token(),
+            state.redis.switch.as_ref().map(|switch| switch.fenced),
+        );
         if redis != self.redis.0 {
             self.redis = (redis, now);
         }
         let before = std::mem::replace(&mut self.floating_ips, state.floating_ips.clone());
         for ip in changed_keys(&before, &state.floating_ips) {
-            let Some(entry) = state.floating_ips.get(ip) else { continue };
+            let Some(entry) = state.floating_ips.get(ip) else {
+                continue;
+            };
             if let Some(owner) = &entry.owner
-                && self.owners.get(ip).is_none_or(|(token, _)| *token != owner.token)
+                && self
+                    .owners
+                    .get(ip)
+                    .is_none_or(|(token, _)| *token != owner.token)
             {
                 let before = self.owners.insert(ip.clone(), (owner.token, now));
                 assert!(
@@ -339,8 +369,10 @@ impl LeaderTerm {
                 self.lease_manager.set_owner(ip, owner.token);
                 self.unattached.remove(ip);
             }
-            let at =
-                entry.operation.as_ref().and_then(|operation| Some((operation.id, operation.current()?)));
+            let at = entry
+                .operation
+                .as_ref()
+                .and_then(|operation| Some((operation.id, operation.current()?)));
             match at {
                 Some((id, step)) => {
                     let known = self.steps.get(ip);
@@ -355,8 +387,15 @@ impl LeaderTerm {
             if entry.operation.is_none() {
                 self.attested.remove(ip);
             }
-            let seen = (entry.last_call, entry.call.as_ref().map(|call| call.recalled));
-            if self.provider_calls.get(ip).is_none_or(|(known, _)| *known != seen) {
+            let seen = (
+                entry.last_call,
+                entry.call.as_ref().map(|call| call.recalled),
+            );
+            if self
+                .provider_calls
+                .get(ip)
+                .is_none_or(|(known, _)| *known != seen)
+            {
                 self.provider_calls.insert(ip.clone(), (seen, now));
             }
         }
@@ -364,7 +403,10 @@ impl LeaderTerm {
 
     /// Returns the time at which this leader first saw the owner with this token.
     pub(crate) fn owner_seen(&self, ip: &FloatingIpName, token: Token) -> Option<BootTime> {
-        self.owners.get(ip).filter(|(seen, _)| *seen == token).map(|(_, at)| *at)
+        self.owners
+            .get(ip)
+            .filter(|(seen, _)| *seen == token)
+            .map(|(_, at)| *at)
     }
 
     /// Returns the time at which this leader first saw the current step of an address's move. A new leader
@@ -389,12 +431,19 @@ impl LeaderTerm {
         node: NodeId,
         incarnation: RedisIncarnation,
     ) -> Option<(BootTime, RedisServerView)> {
-        self.redis_servers.get(&node).copied().filter(|(_, server)| server.incarnation == incarnation)
+        self.redis_servers
+            .get(&node)
+            .copied()
+            .filter(|(_, server)| server.incarnation == incarnation)
     }
 
     /// Whether a proposal on this subject is allowed now.
     pub(crate) fn may_propose(&self, now: BootTime, subject: &Subject) -> bool {
-        !self.busy.contains_key(subject) && self.retries.get(subject).is_none_or(|retry| now >= retry.at)
+        !self.busy.contains_key(subject)
+            && self
+                .retries
+                .get(subject)
+                .is_none_or(|retry| now >= retry.at)
     }
 
     /// Whether a proposal on this subject is pending.
@@ -409,7 +458,11 @@ impl LeaderTerm {
 
     /// Returns the time of the next retry.
     pub(crate) fn next_retry(&self, now: BootTime) -> Option<BootTime> {
-        self.retries.values().map(|retry| retry.at).filter(|at| *at > now).min()
+        self.retries
+            .values()
+            .map(|retry| retry.at)
+            .filter(|at| *at > now)
+            .min()
     }
 
     /// Registers a submitted proposal.
@@ -440,19 +493,38 @@ impl LeaderTerm {
 
     /// Increases the back-off of a subject after a failure.
     pub(crate) fn failed(&mut self, now: BootTime, subject: &Subject) {
-        let pause = self.retries.get(subject).map_or(RETRY_MIN, |retry| (2 * retry.pause).min(RETRY_MAX));
-        self.retries.insert(subject.clone(), Retry { at: now + pause, pause });
+        let pause = self
+            .retries
+            .get(subject)
+            .map_or(RETRY_MIN, |retry| (2 * retry.pause).min(RETRY_MAX));
+        self.retries.insert(
+            subject.clone(),
+            Retry {
+                at: now + pause,
+                pause,
+            },
+        );
     }
 
     /// Records that a revocation was applied at this revision.
-    pub(crate) fn revocation_applied(&mut self, ip: FloatingIpName, ticket: ProposalId, revision: Revision) {
+    pub(crate) fn revocation_applied(
+        &mut self,
+        ip: FloatingIpName,
+        ticket: ProposalId,
+        revision: Revision,
+    ) {
         self.settling.push((revision, ip, ticket));
     }
 
     /// Records a revocation with an unknown outcome. It blocks grants until proposal `next` or a later one
     /// has a known outcome. That proposal follows the revocation in the log, if the revocation is there at
     /// all.
-    pub(crate) fn revocation_unknown(&mut self, ip: FloatingIpName, ticket: ProposalId, next: ProposalId) {
+    pub(crate) fn revocation_unknown(
+        &mut self,
+        ip: FloatingIpName,
+        ticket: ProposalId,
+        next: ProposalId,
+    ) {
         self.unknown.push((ip, ticket, next));
     }
 
@@ -473,7 +545,11 @@ impl LeaderTerm {
     /// Returns the number of automatic failovers that may have begun but are not in the local state yet. It
     /// errs on the high side.
     pub(crate) fn failovers_under_way(&self) -> usize {
-        let proposed = self.proposals.values().filter(|pending| pending.fails_over).count();
+        let proposed = self
+            .proposals
+            .values()
+            .filter(|pending| pending.fails_over)
+            .count();
         proposed + self.settling.len() + self.unknown.len()
     }
 
@@ -504,12 +580,18 @@ impl LeaderTerm {
 
 /// Returns the cut-off time: rooms last touched before it expire.
 pub(crate) fn rooms_before(wall: WallTime, ttl: Duration) -> Option<WallTime> {
-    wall.0.checked_sub(u64::try_from(ttl.as_millis()).ok()?).map(WallTime)
+    wall.0
+        .checked_sub(u64::try_from(ttl.as_millis()).ok()?)
+        .map(WallTime)
 }
 
 /// Returns the addresses that a node reports it could not serve.
 fn unable(report: &NodeReport) -> impl Iterator<Item = &FloatingIpName> {
-    report.floating_ips.iter().filter(|(_, view)| view.unable.is_some()).map(|(ip, _)| ip)
+    report
+        .floating_ips
+        .iter()
+        .filter(|(_, view)| view.unable.is_some())
+        .map(|(ip, _)| ip)
 }
 
 /// For each fault of the owner with this token, the time at which each candidate may replace it; `None` if it is no better.

@@ -35,13 +35,17 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     if view.refuses_probes(&ip.name) {
         return Service::Served(view.now);
     }
-    let Some(owner) = view.owner(&ip.name) else { return Service::Down(Failure::Vacant(None)) };
+    let Some(owner) = view.owner(&ip.name) else {
+        return Service::Down(Failure::Vacant(None));
+    };
     let is_gone = owner.revoked || placement::owner_gone(view, ip, owner).is_ok();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
     if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
         return through_provider(view, ip, receiver);
     }
-    let moving_from = view.operation(&ip.name).and_then(|operation| Some(operation.from.as_ref()?.node));
+    let moving_from = view
+        .operation(&ip.name)
+        .and_then(|operation| Some(operation.from.as_ref()?.node));
     let is_held = holds(view, ip, owner);
     if is_gone || (!is_held && moving_from.is_some() && !ip.provider.is_routed()) {
         return Service::Down(Failure::Vacant(moving_from.or(Some(owner.node))));
@@ -55,12 +59,17 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     let is_probed = view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
     match worst {
         // The probes are older than the new owner.
-        Some(it) if it.impact < Impact::Lossy && moving_from.is_some() && it.evidence.is_from_observers() => {
+        Some(it)
+            if it.impact < Impact::Lossy
+                && moving_from.is_some()
+                && it.evidence.is_from_observers() =>
+        {
             Service::Down(Failure::Vacant(moving_from))
         }
-        Some(it) if it.impact < Impact::Lossy => {
-            Service::Down(Failure::Broken { node: owner.node, why: it.why })
-        }
+        Some(it) if it.impact < Impact::Lossy => Service::Down(Failure::Broken {
+            node: owner.node,
+            why: it.why,
+        }),
         _ if is_held
             && is_probed
             && (Outside::of(view, ip).is_reached() || responds(view, ip) != Some(false)) =>
@@ -73,15 +82,20 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
 
 /// Whether an owner reports that it holds the address.
 pub(crate) fn holds(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool {
-    view.observed(owner.node, &ip.name).is_some_and(|seen| seen.held == Some(owner.token))
+    view.observed(owner.node, &ip.name)
+        .is_some_and(|seen| seen.held == Some(owner.token))
 }
 
 /// Judges a routed address by the node that gets its packets. That node serves whether it owns the address or not.
 fn through_provider(view: &View<'_>, ip: &FloatingIpSpec, receiver: NodeId) -> Service {
     let own = grade::findings(view, ip, receiver).into_iter();
-    let mut own = own.filter(|it| it.impact == Impact::NotServed && !it.evidence.is_from_observers());
+    let mut own =
+        own.filter(|it| it.impact == Impact::NotServed && !it.evidence.is_from_observers());
     match (own.next(), responds(view, ip)) {
-        (Some(it), _) => Service::Down(Failure::Broken { node: receiver, why: it.why }),
+        (Some(it), _) => Service::Down(Failure::Broken {
+            node: receiver,
+            why: it.why,
+        }),
         (None, Some(true)) => Service::Served(view.now),
         (None, Some(false)) => Service::Down(Failure::Vacant(Some(receiver))),
         (None, None) => match view.contact(receiver) {
@@ -94,14 +108,26 @@ fn through_provider(view: &View<'_>, ip: &FloatingIpSpec, receiver: NodeId) -> S
 
 /// Whether any node responds to the probes from outside; `None` if there are none.
 fn responds(view: &View<'_>, ip: &FloatingIpSpec) -> Option<bool> {
-    let observers = view.spec.nodes.iter().filter(|node| grade::can_probe(view, ip, node));
+    let observers = view
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| grade::can_probe(view, ip, node));
     let results = observers.filter_map(|node| view.observed(node.id, &ip.name)?.outside.as_ref());
-    results.map(|result| matches!(result, OutsideView::Answered { .. })).max()
+    results
+        .map(|result| matches!(result, OutsideView::Answered { .. }))
+        .max()
 }
 
 fn served_by(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Service {
     let owner = view.owner(&ip.name).filter(|owner| owner.node == node);
-    let renewed = owner.and_then(|owner| view.leader_term.lease_manager.last_grant(&ip.name, owner.token));
+    let renewed = owner.and_then(|owner| {
+        view.leader_term
+            .lease_manager
+            .last_grant(&ip.name, owner.token)
+    });
     let reported = view.leader_term.report(node).map(|(at, _)| at);
-    renewed.max(reported).map_or(Service::Unknown, Service::Served)
+    renewed
+        .max(reported)
+        .map_or(Service::Unknown, Service::Served)
 }

@@ -27,12 +27,21 @@ pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
 /// Returns the cause if every upstream at a node's site is unhealthy, and another site is demonstrably better.
 pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<String> {
     // A second entrance uses the instances of the first.
-    let site = view.site_of(node).filter(|site| ip.joins.is_none() && view.health(site).all_bad())?;
-    if view.owner(&ip.name).is_some_and(|owner| owner.node == node && reason_to_stay(view, owner).is_some()) {
+    let site = view
+        .site_of(node)
+        .filter(|site| ip.joins.is_none() && view.health(site).all_bad())?;
+    if view
+        .owner(&ip.name)
+        .is_some_and(|owner| owner.node == node && reason_to_stay(view, owner).is_some())
+    {
         return None;
     }
     let wanted = view.healthy_min().max(1);
-    let better = view.spec.owner_sites(ip).into_iter().find(|site| view.health(site).healthy >= wanted)?;
+    let better = view
+        .spec
+        .owner_sites(ip)
+        .into_iter()
+        .find(|site| view.health(site).healthy >= wanted)?;
     let (upstreams, healthy) = (view.health(site).upstreams, view.health(better).healthy);
     Some(format!(
         "all {upstreams} upstreams of site {site} are unhealthy; site {better} has {healthy} healthy ones"
@@ -46,7 +55,12 @@ pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<NoMoveRea
     }
     let health = &view.spec.health;
     let recovery = RECOVERY + health.interval.0.saturating_mul(health.rise) + health.timeout.0;
-    if is_redis_down(view) || view.leader_term.redis_down_at.is_some_and(|at| view.now < at + recovery) {
+    if is_redis_down(view)
+        || view
+            .leader_term
+            .redis_down_at
+            .is_some_and(|at| view.now < at + recovery)
+    {
         return Some(NoMoveReason::RedisOutage);
     }
     let last_tunnel = *view.leader_term.tunnels_at.get(&owner.node)?;

@@ -62,8 +62,9 @@ impl HealthVotes {
         let (node, changes) = (report.node, &report.vote_changes);
         let known = self.sources.get(&node).copied();
         let is_restarted = known.is_some_and(|(incarnation, _)| incarnation < report.incarnation);
-        let has_votes =
-            report.upstreams.is_some() || !changes.votes.is_empty() || !changes.withdrawn.is_empty();
+        let has_votes = report.upstreams.is_some()
+            || !changes.votes.is_empty()
+            || !changes.withdrawn.is_empty();
         if !(has_votes || is_restarted) || known >= Some((report.incarnation, report.seq)) {
             return;
         }
@@ -83,7 +84,10 @@ impl HealthVotes {
 
     /// Drops the votes of nodes that are no longer members.
     pub(crate) fn retain_nodes(&mut self, is_member: impl Fn(NodeId) -> bool) {
-        let removed: Vec<_> = self.sources.extract_if(.., |node, _| !is_member(*node)).collect();
+        let removed: Vec<_> = self
+            .sources
+            .extract_if(.., |node, _| !is_member(*node))
+            .collect();
         for (node, _) in removed {
             self.withdraw_others(node, &BTreeSet::new());
             self.counts.remove(&node);
@@ -103,7 +107,9 @@ impl HealthVotes {
     }
 
     fn withdraw(&mut self, node: NodeId, upstream: &UpstreamName) {
-        let Some(votes) = self.votes.get_mut(upstream) else { return };
+        let Some(votes) = self.votes.get_mut(upstream) else {
+            return;
+        };
         if let Some(vote) = votes.remove(&node) {
             self.counts.entry(node).or_default()[usize::from(vote.healthy)] -= 1;
         }
@@ -115,8 +121,14 @@ impl HealthVotes {
     fn vote(&mut self, received: BootTime, node: NodeId, view: &UpstreamView) {
         let votes = self.votes.entry(view.upstream.clone()).or_default();
         let detail = view.detail.chars().take(DETAIL_LENGTH_MAX).collect();
-        let before =
-            votes.insert(node, Vote { healthy: view.healthy, detail, probed_at: received - view.age });
+        let before = votes.insert(
+            node,
+            Vote {
+                healthy: view.healthy,
+                detail,
+                probed_at: received - view.age,
+            },
+        );
         let counts = self.counts.entry(node).or_default();
         counts[usize::from(view.healthy)] += 1;
         if let Some(before) = &before {
@@ -170,7 +182,8 @@ impl HealthVotes {
             self.changed = self.votes.keys().cloned().collect();
         }
         let overdue = self.ejections.iter().filter(|(_, at)| now >= **at);
-        self.changed.extend(overdue.map(|(upstream, _)| upstream.clone()));
+        self.changed
+            .extend(overdue.map(|(upstream, _)| upstream.clone()));
         let mut due = Vec::new();
         while due.len() < VERDICTS_MAX
             && let Some(upstream) = self.changed.pop_first()
@@ -187,11 +200,18 @@ impl HealthVotes {
         known: &impl Fn(&UpstreamName) -> Option<Verdict>,
         name: &impl Fn(NodeId) -> String,
     ) -> Option<NewVerdict> {
-        let ejects_at = self.ejections.remove(upstream).unwrap_or(now + self.observers.tie_delay);
+        let ejects_at = self
+            .ejections
+            .remove(upstream)
+            .unwrap_or(now + self.observers.tie_delay);
         let votes = self.votes.get(upstream)?;
         self.work += votes.len() as u64;
         let tally = Tally::of(votes, &self.observers.all);
-        let deciding = if tally.is_tie() { Tally::of(votes, &self.observers.deciding) } else { tally };
+        let deciding = if tally.is_tie() {
+            Tally::of(votes, &self.observers.deciding)
+        } else {
+            tally
+        };
         let health = deciding.majority()?;
         if health == known(upstream)? {
             return None;
@@ -201,7 +221,11 @@ impl HealthVotes {
             return None;
         }
         let evidence = evidence(votes, &self.observers.all, name);
-        Some(NewVerdict { upstream: upstream.clone(), health, evidence })
+        Some(NewVerdict {
+            upstream: upstream.clone(),
+            health,
+            evidence,
+        })
     }
 
     /// Returns the latest probe results of these observers, for each upstream.
@@ -212,10 +236,16 @@ impl HealthVotes {
         name: impl Fn(NodeId) -> String,
     ) -> BTreeMap<UpstreamName, ProbeEvidence> {
         let newest = self.votes.iter().filter_map(|(upstream, votes)| {
-            let oldest = observers.iter().filter_map(|node| Some(votes.get(node)?.probed_at)).min()?;
+            let oldest = observers
+                .iter()
+                .filter_map(|node| Some(votes.get(node)?.probed_at))
+                .min()?;
             Some((
                 upstream.clone(),
-                ProbeEvidence { lines: evidence(votes, observers, &name), age: now.since(oldest) },
+                ProbeEvidence {
+                    lines: evidence(votes, observers, &name),
+                    age: now.since(oldest),
+                },
             ))
         });
         newest.collect()
@@ -232,7 +262,12 @@ fn evidence(
         let word = if vote.healthy { "good" } else { "bad" };
         format!("{}: {word} ({})", name(*node), vote.detail)
     };
-    votes.iter().filter(|(node, _)| observers.contains(node)).take(EVIDENCE_MAX).map(line).collect()
+    votes
+        .iter()
+        .filter(|(node, _)| observers.contains(node))
+        .take(EVIDENCE_MAX)
+        .map(line)
+        .collect()
 }
 
 /// The votes of some observers on one upstream.
@@ -247,7 +282,11 @@ impl Tally {
     fn of(votes: &BTreeMap<NodeId, Vote>, observers: &BTreeSet<NodeId>) -> Self {
         let counted = || votes.iter().filter(|(node, _)| observers.contains(node));
         let good = counted().filter(|(_, vote)| vote.healthy).count();
-        Self { observers: observers.len(), good, bad: counted().count() - good }
+        Self {
+            observers: observers.len(),
+            good,
+            bad: counted().count() - good,
+        }
     }
 
     const fn is_tie(self) -> bool {
@@ -285,22 +324,38 @@ mod tests {
             age: Duration::from_secs(node),
         };
         let upstreams = Some(views.iter().map(view).collect());
-        NodeReport { upstreams, ..NodeReport::empty(NodeId(node), Incarnation(1), 1) }
+        NodeReport {
+            upstreams,
+            ..NodeReport::empty(NodeId(node), Incarnation(1), 1)
+        }
     }
 
     /// Returns a report of node 1 with only these changes.
     fn changes(seq: u64, views: &[(&str, bool)], withdrawn: &[&str]) -> NodeReport {
         let votes = report(1, views).upstreams.unwrap();
-        let vote_changes =
-            Box::new(VoteChanges { votes, withdrawn: withdrawn.iter().copied().map(upstream).collect() });
-        NodeReport { vote_changes, ..NodeReport::empty(NodeId(1), Incarnation(1), seq) }
+        let vote_changes = Box::new(VoteChanges {
+            votes,
+            withdrawn: withdrawn.iter().copied().map(upstream).collect(),
+        });
+        NodeReport {
+            vote_changes,
+            ..NodeReport::empty(NodeId(1), Incarnation(1), seq)
+        }
     }
 
-    fn due(opinions: &mut HealthVotes, nodes: &[u64], known: Verdict) -> Vec<(UpstreamName, Verdict)> {
-        let observers =
-            Observers { all: nodes.iter().copied().map(NodeId).collect(), ..Observers::default() };
+    fn due(
+        opinions: &mut HealthVotes,
+        nodes: &[u64],
+        known: Verdict,
+    ) -> Vec<(UpstreamName, Verdict)> {
+        let observers = Observers {
+            all: nodes.iter().copied().map(NodeId).collect(),
+            ..Observers::default()
+        };
         let due = opinions.due(NOW, &observers, |_| Some(known), |node| format!("n{node}"));
-        due.into_iter().map(|verdict| (verdict.upstream, verdict.health)).collect()
+        due.into_iter()
+            .map(|verdict| (verdict.upstream, verdict.health))
+            .collect()
     }
 
     #[test]
@@ -308,9 +363,13 @@ mod tests {
         let mut opinions = HealthVotes::default();
         (1..=3).for_each(|node| opinions.take(NOW, &report(node, &[("m1", true)])));
         let heard = BTreeSet::from([NodeId(1), NodeId(2)]);
-        let evidence = &opinions.evidence(NOW + Duration::from_secs(10), &heard, |node| node.to_string())
-            [&upstream("m1")];
-        assert_eq!((evidence.lines.len(), evidence.age), (2, Duration::from_secs(12)));
+        let evidence = &opinions.evidence(NOW + Duration::from_secs(10), &heard, |node| {
+            node.to_string()
+        })[&upstream("m1")];
+        assert_eq!(
+            (evidence.lines.len(), evidence.age),
+            (2, Duration::from_secs(12))
+        );
     }
 
     #[test]
@@ -329,7 +388,10 @@ mod tests {
         opinions.take(NOW, &report(1, &[("m1", false)]));
         opinions.take(NOW, &report(2, &[("m1", true)]));
         assert_eq!(due(&mut opinions, &[1, 2], Verdict::Healthy), []);
-        assert_eq!(due(&mut opinions, &[1], Verdict::Healthy), [(upstream("m1"), Verdict::Unhealthy)]);
+        assert_eq!(
+            due(&mut opinions, &[1], Verdict::Healthy),
+            [(upstream("m1"), Verdict::Unhealthy)]
+        );
     }
 
     #[test]
@@ -338,7 +400,10 @@ mod tests {
         opinions.take(NOW, &report(1, &[("m1", true)]));
         assert_eq!(due(&mut opinions, &[1, 2, 3], Verdict::Unknown), []);
         opinions.take(NOW, &report(2, &[("m1", true)]));
-        assert_eq!(due(&mut opinions, &[1, 2, 3], Verdict::Unknown), [(upstream("m1"), Verdict::Healthy)]);
+        assert_eq!(
+            due(&mut opinions, &[1, 2, 3], Verdict::Unknown),
+            [(upstream("m1"), Verdict::Healthy)]
+        );
     }
 
     #[test]
@@ -347,7 +412,13 @@ mod tests {
         opinions.take(NOW, &report(1, &[("m1", true)]));
         opinions.take(NOW, &changes(2, &[], &[]));
         assert_eq!(due(&mut opinions, &[1], Verdict::Unknown).len(), 1);
-        opinions.take(NOW, &NodeReport { seq: 3, ..report(1, &[]) });
+        opinions.take(
+            NOW,
+            &NodeReport {
+                seq: 3,
+                ..report(1, &[])
+            },
+        );
         assert!(opinions.votes.is_empty());
     }
 
@@ -356,7 +427,10 @@ mod tests {
         let mut opinions = HealthVotes::default();
         opinions.take(NOW, &changes(2, &[], &[]));
         opinions.take(NOW, &changes(1, &[("m1", true)], &[]));
-        assert_eq!(due(&mut opinions, &[1], Verdict::Unknown), [(upstream("m1"), Verdict::Healthy)]);
+        assert_eq!(
+            due(&mut opinions, &[1], Verdict::Unknown),
+            [(upstream("m1"), Verdict::Healthy)]
+        );
         opinions.take(NOW, &changes(4, &[("m1", true)], &[]));
         opinions.take(NOW, &changes(3, &[("m1", false)], &[]));
         assert_eq!(due(&mut opinions, &[1], Verdict::Healthy), []);
@@ -382,8 +456,20 @@ mod tests {
     fn many_verdicts_are_proposed_in_bounded_commands() {
         let names: Vec<_> = (0..600).map(|n| format!("m{n}")).collect();
         let mut opinions = HealthVotes::default();
-        opinions.take(NOW, &report(1, &names.iter().map(|name| (name.as_str(), true)).collect::<Vec<_>>()));
-        assert_eq!([(); 4].map(|()| due(&mut opinions, &[1], Verdict::Unknown).len()), [256, 256, 88, 0]);
+        opinions.take(
+            NOW,
+            &report(
+                1,
+                &names
+                    .iter()
+                    .map(|name| (name.as_str(), true))
+                    .collect::<Vec<_>>(),
+            ),
+        );
+        assert_eq!(
+            [(); 4].map(|()| due(&mut opinions, &[1], Verdict::Unknown).len()),
+            [256, 256, 88, 0]
+        );
     }
 
     #[test]
@@ -399,6 +485,10 @@ mod tests {
         let before = opinions.work;
         opinions.take(NOW, &changed);
         due(&mut opinions, &[1, 2, 3, 4, 5], Verdict::Healthy);
-        assert_eq!(opinions.work - before, 1 + 5, "the changed vote, and the votes of one upstream");
+        assert_eq!(
+            opinions.work - before,
+            1 + 5,
+            "the changed vote, and the votes of one upstream"
+        );
     }
 }

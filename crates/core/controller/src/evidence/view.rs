@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, ClusterSpec, FloatingIpName, NodeId, Operation, Owner, SiteName, State, Timing, WallTime,
+    BootTime, ClusterSpec, FloatingIpName, NodeId, Operation, Owner, SiteName, State, Timing,
+    WallTime,
 };
 
 /// Longest time that a new leader gives nodes to probe their upstreams.
@@ -41,7 +42,13 @@ impl<'a> View<'a> {
             return Contact::Heard(report);
         }
 
-        if self.settled() { Contact::Silent } else { Contact::Awaited { until: self.settled_at() } }
+        if self.settled() {
+            Contact::Silent
+        } else {
+            Contact::Awaited {
+                until: self.settled_at(),
+            }
+        }
     }
 
     /// Returns a node's fresh report, even if the state does not have its incarnation yet.
@@ -54,12 +61,20 @@ impl<'a> View<'a> {
     /// Returns the reports of the nodes that are heard. They may be incomplete: see [`Self::awaits`].
     pub(crate) fn heard_reports(&self) -> impl Iterator<Item = &'a NodeReport> + use<'a> {
         let view = *self;
-        self.spec.nodes.iter().filter_map(move |node| view.contact(node.id).heard())
+        self.spec
+            .nodes
+            .iter()
+            .filter_map(move |node| view.contact(node.id).heard())
     }
 
     /// Returns the end of the wait, if the first report of any of these nodes may still arrive.
-    pub(crate) fn awaits<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeSpec>) -> Option<BootTime> {
-        nodes.into_iter().find_map(|node| self.contact(node.id).awaited_until())
+    pub(crate) fn awaits<'n>(
+        &self,
+        nodes: impl IntoIterator<Item = &'n NodeSpec>,
+    ) -> Option<BootTime> {
+        nodes
+            .into_iter()
+            .find_map(|node| self.contact(node.id).awaited_until())
     }
 
     /// Returns the nodes that serve clients. Only they probe the upstreams.
@@ -80,14 +95,20 @@ impl<'a> View<'a> {
 
     /// Whether the recorded incarnation of a node is known to have exited.
     pub(crate) fn has_ended(&self, node: NodeId) -> bool {
-        let recorded = self.state.nodes.get(&node).map(|recorded| recorded.incarnation);
+        let recorded = self
+            .state
+            .nodes
+            .get(&node)
+            .map(|recorded| recorded.incarnation);
         recorded.is_some_and(|recorded| self.leader_term.has_ended(node, recorded))
     }
 
     /// Returns the serving nodes with a fresh report. Only their votes count.
     pub(crate) fn observers(&self) -> BTreeSet<NodeId> {
         let serving = self.serving_nodes().map(|node| node.id);
-        serving.filter(|node| self.contact(*node).is_heard()).collect()
+        serving
+            .filter(|node| self.contact(*node).is_heard())
+            .collect()
     }
 
     /// Returns the observers, and those that decide a tie of their votes. These are at the site of all `receivers`, the
@@ -103,9 +124,21 @@ impl<'a> View<'a> {
         let deciding = all.iter().filter(decides).copied().collect();
         let long_delay = self.timing.detection_time().max(self.index.probe_round());
         // A cut that has closed an entrance has lasted that long already.
-        let mut closures = self.spec.floating_ips.iter().filter_map(|ip| self.state.closure(&ip.name));
-        let tie_delay = if closures.any(|closure| !closure.is_manual) { Duration::ZERO } else { long_delay };
-        Observers { all, deciding, tie_delay }
+        let mut closures = self
+            .spec
+            .floating_ips
+            .iter()
+            .filter_map(|ip| self.state.closure(&ip.name));
+        let tie_delay = if closures.any(|closure| !closure.is_manual) {
+            Duration::ZERO
+        } else {
+            long_delay
+        };
+        Observers {
+            all,
+            deciding,
+            tie_delay,
+        }
     }
 
     /// Returns the nodes that have a vote. An added node has none until it has caught up.
@@ -123,7 +156,8 @@ impl<'a> View<'a> {
 
     /// Returns a node's display name.
     pub(crate) fn name(&self, node: NodeId) -> String {
-        self.node(node).map_or_else(|| self.state.node_name(node), |spec| spec.name.to_string())
+        self.node(node)
+            .map_or_else(|| self.state.node_name(node), |spec| spec.name.to_string())
     }
 
     pub(crate) fn site_of(&self, node: NodeId) -> Option<&'a SiteName> {
@@ -148,19 +182,32 @@ impl<'a> View<'a> {
 
     /// Returns the minimum number of healthy upstreams for a site to count as healthy.
     pub(crate) fn healthy_min(&self) -> u32 {
-        if self.index.has_http_upstreams() { self.spec.policy.healthy_upstreams_min } else { 0 }
+        if self.index.has_http_upstreams() {
+            self.spec.policy.healthy_upstreams_min
+        } else {
+            0
+        }
     }
 
     /// Whether a node finds any upstream healthy; `None` if it has no votes. TCP upstreams count only if there are no others.
     pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
-        let ignored = self.index.tcp_upstreams.iter().filter(|_| self.index.has_http_upstreams());
+        let ignored = self
+            .index
+            .tcp_upstreams
+            .iter()
+            .filter(|_| self.index.has_http_upstreams());
         self.leader_term.opinions.has_good_vote(node, ignored)
     }
 
     /// Whether an entrance is closed, or has opened so recently that its probes still fail.
     pub(crate) fn refuses_probes(&self, ip: &FloatingIpName) -> bool {
-        let closure = self.state.floating_ips.get(ip).and_then(|known| known.closure.as_ref());
-        let is_recent = |ended| self.wall().since(ended) < crate::report::report_freshness(self.timing);
+        let closure = self
+            .state
+            .floating_ips
+            .get(ip)
+            .and_then(|known| known.closure.as_ref());
+        let is_recent =
+            |ended| self.wall().since(ended) < crate::report::report_freshness(self.timing);
         closure.is_some_and(|closure| closure.ended.is_none_or(is_recent))
     }
 
@@ -181,14 +228,23 @@ impl<'a> View<'a> {
     pub(crate) fn ready_at(&self) -> BootTime {
         let health = &self.spec.health;
         let probes = health.rise.max(health.fall) + 1;
-        let time = health.interval.0.saturating_mul(probes).saturating_add(health.timeout.0);
+        let time = health
+            .interval
+            .0
+            .saturating_mul(probes)
+            .saturating_add(health.timeout.0);
         self.leader_term.elected_at + time.min(READY_MAX)
     }
 
     /// Returns the time at which the owner counts as silent.
     pub(crate) fn silent_at(&self, ip: &FloatingIpName, owner: &Owner) -> BootTime {
-        let seen = self.leader_term.owner_seen(ip, owner.token).unwrap_or(self.now);
-        self.leader_term.lease_manager.silent_at(ip, owner, seen, self.timing)
+        let seen = self
+            .leader_term
+            .owner_seen(ip, owner.token)
+            .unwrap_or(self.now);
+        self.leader_term
+            .lease_manager
+            .silent_at(ip, owner, seen, self.timing)
     }
 
     /// Returns the cluster's time at an earlier instant.

@@ -23,7 +23,9 @@ pub(crate) fn delay(view: &View<'_>) -> Duration {
 
 /// Returns the voters with a fresh report, including this node, and those without one.
 pub(crate) fn voters(view: &View<'_>, me: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
-    view.voters().map(|node| node.id).partition(|node| *node == me || view.contact(*node).is_heard())
+    view.voters()
+        .map(|node| node.id)
+        .partition(|node| *node == me || view.contact(*node).is_heard())
 }
 
 /// Whether a majority of the voters reports. Otherwise the others may have another leader.
@@ -48,12 +50,25 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     if let Some(until) = breaker::open_until(view.state, &view.spec.policy, view.wall()) {
         alarms.insert(Alarm::BreakerOpen { until });
     }
-    for site in view.spec.sites.iter().filter(|site| view.health(&site.name).all_bad()) {
-        alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
+    for site in view
+        .spec
+        .sites
+        .iter()
+        .filter(|site| view.health(&site.name).all_bad())
+    {
+        alarms.insert(Alarm::SiteUnhealthy {
+            site: site.name.clone(),
+        });
     }
     for route in &view.spec.tcp_routes {
-        if route.upstreams.iter().all(|name| view.state.verdict(name) == Verdict::Unhealthy) {
-            alarms.insert(Alarm::TcpRouteDown { route: route.name.clone() });
+        if route
+            .upstreams
+            .iter()
+            .all(|name| view.state.verdict(name) == Verdict::Unhealthy)
+        {
+            alarms.insert(Alarm::TcpRouteDown {
+                route: route.name.clone(),
+            });
         }
     }
     alarms.extend(redis::alarms(view));
@@ -71,33 +86,67 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         let owner = view.owner(&ip.name).map(|owner| owner.node);
         let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
         if !ip.is_fixed() && !others.any(|node| rules::unfit(view, ip, node).is_none()) {
-            alarms.insert(Alarm::NoStandby { ip: ip.name.clone() });
+            alarms.insert(Alarm::NoStandby {
+                ip: ip.name.clone(),
+            });
         }
         let obstacle = obstacle(view, ip);
-        alarms.extend(obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle }));
-        let seen = view.spec.nodes.iter().filter_map(|node| view.observed(node.id, &ip.name));
+        alarms.extend(obstacle.map(|obstacle| Alarm::NotServed {
+            ip: ip.name.clone(),
+            obstacle,
+        }));
+        let seen = view
+            .spec
+            .nodes
+            .iter()
+            .filter_map(|node| view.observed(node.id, &ip.name));
         let foreign_hosts = seen.filter_map(|seen| seen.foreign_host);
-        alarms.extend(foreign_hosts.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
+        alarms.extend(foreign_hosts.map(|hardware| Alarm::AddressConflict {
+            ip: ip.name.clone(),
+            hardware,
+        }));
         let unable = provider_calls::unable(view, &ip.name);
-        alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable { ip: ip.name.clone(), node }));
-        alarms.extend(view.spec.candidates(ip).filter_map(|node| node_unable(view, ip, node.id)));
+        alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable {
+            ip: ip.name.clone(),
+            node,
+        }));
+        alarms.extend(
+            view.spec
+                .candidates(ip)
+                .filter_map(|node| node_unable(view, ip, node.id)),
+        );
         // A running move raises no alarm as long as some node can call the provider.
-        let is_stuck =
-            view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
+        let is_stuck = view.operation(&ip.name).is_none()
+            || provider_calls::no_caller_reason(view, ip).is_some();
         if is_stuck && provider_calls::pending(view, ip).is_some() {
-            alarms.insert(Alarm::FailoverPending { ip: ip.name.clone() });
+            alarms.insert(Alarm::FailoverPending {
+                ip: ip.name.clone(),
+            });
         }
         let upstreams = without_media(view, ip);
         if !upstreams.is_empty() && view.operation(&ip.name).is_none() {
-            alarms.insert(Alarm::MediaLost { ip: ip.name.clone(), upstreams });
+            alarms.insert(Alarm::MediaLost {
+                ip: ip.name.clone(),
+                upstreams,
+            });
         }
         if let Some(operation) = unverified(view, ip) {
-            alarms.insert(Alarm::NotVerified { ip: ip.name.clone(), operation });
+            alarms.insert(Alarm::NotVerified {
+                ip: ip.name.clone(),
+                operation,
+            });
         }
         if view.operation(&ip.name).is_none() {
-            alarms.extend(owner.into_iter().flat_map(|owner| owner_alarms(view, ip, owner)));
+            alarms.extend(
+                owner
+                    .into_iter()
+                    .flat_map(|owner| owner_alarms(view, ip, owner)),
+            );
             let drifts = drifts(view, ip, misannounced);
-            alarms.extend(drifts.into_iter().map(|what| Alarm::Drift { ip: ip.name.clone(), what }));
+            alarms.extend(drifts.into_iter().map(|what| Alarm::Drift {
+                ip: ip.name.clone(),
+                what,
+            }));
         }
     }
     alarms
@@ -106,7 +155,11 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
 /// Returns the raised alarms about failing probes whose address is moving. Only the end of the move shows whether it has helped.
 pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
     let awaits_move = |alarm: &&Alarm| {
-        let Alarm::Drift { ip, what: Drift::OutsideSilent | Drift::PortSilent { .. } } = alarm else {
+        let Alarm::Drift {
+            ip,
+            what: Drift::OutsideSilent | Drift::PortSilent { .. },
+        } = alarm
+        else {
             return false;
         };
         view.operation(ip).is_some()
@@ -117,14 +170,18 @@ pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Ala
 /// Returns the alarms for an owner's faults that affect clients.
 fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
     let found = grade::findings(view, ip, node);
-    let drift = found.iter().filter(|it| it.evidence.is_from_observers()).find_map(|it| match it.impact {
-        Impact::NotServed => Some(Drift::OutsideSilent),
-        Impact::PortSilent(port) => Some(Drift::PortSilent { port }),
-        Impact::BlackHole | Impact::Lossy => Some(Drift::OutsideLossy),
-        Impact::Unconfirmed | Impact::Served => None,
-    });
-    let mut outages =
-        difference::current(view, ip).into_iter().filter(|it| it.finding.impact < Impact::Lossy);
+    let drift = found
+        .iter()
+        .filter(|it| it.evidence.is_from_observers())
+        .find_map(|it| match it.impact {
+            Impact::NotServed => Some(Drift::OutsideSilent),
+            Impact::PortSilent(port) => Some(Drift::PortSilent { port }),
+            Impact::BlackHole | Impact::Lossy => Some(Drift::OutsideLossy),
+            Impact::Unconfirmed | Impact::Served => None,
+        });
+    let mut outages = difference::current(view, ip)
+        .into_iter()
+        .filter(|it| it.finding.impact < Impact::Lossy);
     let waiting = outages.find_map(|it| {
         let until = it.waits_until(view, ip)?;
         Some(format!(
@@ -132,10 +189,23 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
             it.finding.why
         ))
     });
-    let own = found.into_iter().find(|it| !it.evidence.is_from_observers() && it.impact == Impact::NotServed);
-    let obstacle = waiting.or(own.map(|it| it.why)).map(|why| Obstacle::OwnerBroken { node, why });
-    let not_served = obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle });
-    not_served.into_iter().chain(drift.map(|what| Alarm::Drift { ip: ip.name.clone(), what })).collect()
+    let own = found
+        .into_iter()
+        .find(|it| !it.evidence.is_from_observers() && it.impact == Impact::NotServed);
+    let obstacle = waiting
+        .or(own.map(|it| it.why))
+        .map(|why| Obstacle::OwnerBroken { node, why });
+    let not_served = obstacle.map(|obstacle| Alarm::NotServed {
+        ip: ip.name.clone(),
+        obstacle,
+    });
+    not_served
+        .into_iter()
+        .chain(drift.map(|what| Alarm::Drift {
+            ip: ip.name.clone(),
+            what,
+        }))
+        .collect()
 }
 
 /// Returns the alarm for a fault of a candidate, unless another alarm names that fault.
@@ -149,37 +219,63 @@ fn node_unable(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Ala
         _ => grade::drawback(view, ip, node)
             .filter(|fault| !matches!(fault.evidence, Evidence::Files | Evidence::Program))?,
     };
-    Some(Alarm::NodeUnable { ip: ip.name.clone(), node, why: fault.why })
+    Some(Alarm::NodeUnable {
+        ip: ip.name.clone(),
+        node,
+        why: fault.why,
+    })
 }
 
 /// Returns one alarm for each node whose failing probes lower no grade.
 fn probe_warnings(view: &View<'_>) -> impl Iterator<Item = Alarm> {
-    let settled = view.spec.floating_ips.iter().filter(|ip| view.operation(&ip.name).is_none());
-    let warnings: BTreeMap<_, _> = settled.flat_map(|ip| Outside::of(view, ip).warnings()).collect();
-    warnings.into_iter().map(|(node, why)| Alarm::NodeDegraded { node, kind: FaultKind::Probes, why })
+    let settled = view
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| view.operation(&ip.name).is_none());
+    let warnings: BTreeMap<_, _> = settled
+        .flat_map(|ip| Outside::of(view, ip).warnings())
+        .collect();
+    warnings.into_iter().map(|(node, why)| Alarm::NodeDegraded {
+        node,
+        kind: FaultKind::Probes,
+        why,
+    })
 }
 
 /// Returns an alarm for each lesser fault that a node reports.
 fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
     let reports = view.heard_reports();
     let is_owner = |node| {
-        view.spec.first_entrances().any(|ip| view.owner(&ip.name).is_some_and(|owner| owner.node == node))
+        view.spec
+            .first_entrances()
+            .any(|ip| view.owner(&ip.name).is_some_and(|owner| owner.node == node))
     };
     reports.flat_map(move |report| {
-        report.faults.iter().map(move |(kind, why)| match (report.node, *kind, why.clone()) {
-            (node, FaultKind::Requests, why) => Alarm::RequestsFail { node, why },
-            (node, FaultKind::Program, why) if is_owner(node) => Alarm::ProgramFails { node, why },
-            (node, kind, why) => Alarm::NodeDegraded { node, kind, why },
-        })
+        report
+            .faults
+            .iter()
+            .map(move |(kind, why)| match (report.node, *kind, why.clone()) {
+                (node, FaultKind::Requests, why) => Alarm::RequestsFail { node, why },
+                (node, FaultKind::Program, why) if is_owner(node) => {
+                    Alarm::ProgramFails { node, why }
+                }
+                (node, kind, why) => Alarm::NodeDegraded { node, kind, why },
+            })
     })
 }
 
 /// Number of instances that announce an invalid address.
 fn invalid_announcements(view: &View<'_>) -> usize {
     let reports = view.heard_reports();
-    let invalid = reports.flat_map(|report| &report.unannounced).filter(|(_, text)| text.is_some());
+    let invalid = reports
+        .flat_map(|report| &report.unannounced)
+        .filter(|(_, text)| text.is_some());
     let invalid: BTreeSet<_> = invalid.map(|(upstream, _)| upstream).collect();
-    invalid.iter().filter_map(|upstream| view.index.expected_announcement(upstream)).count()
+    invalid
+        .iter()
+        .filter_map(|upstream| view.index.expected_announcement(upstream))
+        .count()
 }
 
 /// A specification applied within this time before a failure is its likely cause.
@@ -201,10 +297,26 @@ pub(super) fn probing_time(view: &View<'_>) -> Duration {
 /// Returns the time in which a failure is blamed on the change that has this many later ones.
 /// It is short for a rollback, because undoing that would restore a specification that was rejected.
 pub(super) fn suspect_time(view: &View<'_>, later_changes: usize) -> Duration {
-    let earlier = view.state.earlier_specs.iter().rev().map(|earlier| &earlier.spec);
-    let mut specs = view.state.wanted_spec().into_iter().chain(earlier).skip(later_changes);
-    let is_rollback = specs.next().is_some_and(|new| specs.any(|former| former == new));
-    if is_rollback { probing_time(view).min(SUSPECT) } else { SUSPECT }
+    let earlier = view
+        .state
+        .earlier_specs
+        .iter()
+        .rev()
+        .map(|earlier| &earlier.spec);
+    let mut specs = view
+        .state
+        .wanted_spec()
+        .into_iter()
+        .chain(earlier)
+        .skip(later_changes);
+    let is_rollback = specs
+        .next()
+        .is_some_and(|new| specs.any(|former| former == new));
+    if is_rollback {
+        probing_time(view).min(SUSPECT)
+    } else {
+        SUSPECT
+    }
 }
 
 /// Returns the obstacle to assigning an unserved address to a node.
@@ -212,11 +324,18 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
         return None;
     }
-    let PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else { return None };
+    let PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else {
+        return None;
+    };
     if !blocked.cause.unserved {
         return None;
     }
-    let forbids = |rule| blocked.rules.iter().any(|result| result.rule == rule && !result.holds());
+    let forbids = |rule| {
+        blocked
+            .rules
+            .iter()
+            .any(|result| result.rule == rule && !result.holds())
+    };
     let failed = &view.state.floating_ips.get(&ip.name)?.failed_owners;
     Some(if forbids(SafetyRule::NotPaused) {
         Obstacle::Paused
@@ -226,25 +345,42 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
         Obstacle::NoCandidate
     } else {
         let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);
-        let is_suspect = replaced.is_some_and(|replaced| failed.last.since(replaced) < suspect_time(view, 0));
-        Obstacle::OwnersFailed { applied: is_suspect.then_some(view.state.spec_revision) }
+        let is_suspect =
+            replaced.is_some_and(|replaced| failed.last.since(replaced) < suspect_time(view, 0));
+        Obstacle::OwnersFailed {
+            applied: is_suspect.then_some(view.state.spec_revision),
+        }
     })
 }
 
 /// Returns the healthy instances that media sent to an address does not reach. Only probes from outside the
 /// owner's site count, because a local probe may succeed where external traffic fails.
 fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
-    let owner_site = view.owner(&ip.name).and_then(|owner| view.site_of(owner.node));
-    let far = view.spec.nodes.iter().filter(|node| Some(&node.site) != owner_site);
+    let owner_site = view
+        .owner(&ip.name)
+        .and_then(|owner| view.site_of(owner.node));
+    let far = view
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| Some(&node.site) != owner_site);
     let seen = far.filter_map(|node| view.observed(node.id, &ip.name)?.media.as_ref());
     let lost: BTreeSet<_> = seen.flat_map(|media| media.lost.keys()).collect();
     let serving = |upstream: &&&UpstreamName| view.state.verdict(upstream) != Verdict::Unhealthy;
-    lost.iter().filter(serving).map(|upstream| UpstreamName::clone(upstream)).collect()
+    lost.iter()
+        .filter(serving)
+        .map(|upstream| UpstreamName::clone(upstream))
+        .collect()
 }
 
 /// Returns the last move of an address if it ended unverified and no probe has confirmed it since.
 fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::OperationId> {
-    let last = view.state.history.iter().rev().find(|operation| operation.ip == ip.name)?;
+    let last = view
+        .state
+        .history
+        .iter()
+        .rev()
+        .find(|operation| operation.ip == ip.name)?;
     let (_, outcome) = last.ended?;
     let owner = view.owner(&ip.name)?;
     let is_unverified = outcome == Outcome::Unverified && last.token == Some(owner.token);
@@ -253,7 +389,9 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
 
 /// Returns the differences between the committed owner, the kernels' state, the external probes and the announcements.
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
-    let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
+    let Some(owner) = view.owner(&ip.name) else {
+        return Vec::new();
+    };
     let mut drifts = Vec::new();
     for report in view.heard_reports() {
         let seen = report.floating_ips.get(&ip.name);
@@ -264,16 +402,25 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
         if let Some(token) = held
             && report.node != owner.node
         {
-            drifts.push(Drift::HeldByOther { node: report.node, token });
+            drifts.push(Drift::HeldByOther {
+                node: report.node,
+                token,
+            });
         }
-        if let Some(OutsideView::Answered { node, token }) = seen.and_then(|seen| seen.outside.as_ref())
+        if let Some(OutsideView::Answered { node, token }) =
+            seen.and_then(|seen| seen.outside.as_ref())
             && (*node, *token) != (owner.node, owner.token)
         {
-            drifts.push(Drift::OutsideSeesOther { node: *node, token: *token });
+            drifts.push(Drift::OutsideSeesOther {
+                node: *node,
+                token: *token,
+            });
         }
     }
     if misannounced > 0 {
-        drifts.push(Drift::AnnouncedDiffers { instances: misannounced });
+        drifts.push(Drift::AnnouncedDiffers {
+            instances: misannounced,
+        });
     }
     drifts
 }

@@ -20,7 +20,10 @@ impl CertificateView {
 /// Returns the alarm while a certificate is due for renewal. It names only the day of the first expiry, so
 /// that it stays the same alarm while the nodes are renewed one by one.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
-    let members = view.leader_term.reports().filter(|(_, report)| view.node(report.node).is_some());
+    let members = view
+        .leader_term
+        .reports()
+        .filter(|(_, report)| view.node(report.node).is_some());
     let ends = members.filter_map(|(_, report)| Some(report.certificate.as_ref()?.first_end()));
     first_day(ends, view.wall()).map(|day| Alarm::CertificateEnds { day })
 }
@@ -28,22 +31,34 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
 /// Returns an alarm for each server certificate that the cluster fails to order.
 pub(crate) fn order_alarms(view: &View<'_>) -> Vec<Alarm> {
     let records = view.state.acme.certificates.iter();
-    let mut due: Vec<_> = records.filter(|(_, record)| record.needs_attention(view.wall())).collect();
+    let mut due: Vec<_> = records
+        .filter(|(_, record)| record.needs_attention(view.wall()))
+        .collect();
     if !due.is_empty() {
         let ordered = view.spec.acme_certificates();
         due.retain(|(hosts, _)| ordered.contains(hosts));
     }
-    let alarms = due.into_iter().map(|(hosts, record)| Alarm::CertificateNotRenewed {
-        hosts: hosts.clone(),
-        expires: record.current.as_ref().map(|current| current.expires),
-    });
+    let alarms = due
+        .into_iter()
+        .map(|(hosts, record)| Alarm::CertificateNotRenewed {
+            hosts: hosts.clone(),
+            expires: record.current.as_ref().map(|current| current.expires),
+        });
     alarms.collect()
 }
 
 /// Whether the cluster has TLS ports, and no certificate for them. Each node judges its certificate files itself.
 pub(crate) fn are_missing(view: &View<'_>) -> bool {
-    let has_ordered = view.state.acme.certificates.values().any(|record| record.is_available(view.wall()));
-    view.spec.acme.is_some() && view.spec.certificates.is_empty() && !has_ordered && view.spec.speaks_tls()
+    let has_ordered = view
+        .state
+        .acme
+        .certificates
+        .values()
+        .any(|record| record.is_available(view.wall()));
+    view.spec.acme.is_some()
+        && view.spec.certificates.is_empty()
+        && !has_ordered
+        && view.spec.speaks_tls()
 }
 
 /// Returns the start of the day of the earliest expiry, if that renewal is due.
@@ -59,11 +74,20 @@ mod tests {
     #[test]
     fn the_alarm_names_the_first_day_two_months_ahead() {
         let day = |day: u64| WallTime(day * DAY_MS);
-        let ends =
-            || [day(900).plus(Duration::from_secs(5)), day(825).plus(Duration::from_secs(7))].into_iter();
+        let ends = || {
+            [
+                day(900).plus(Duration::from_secs(5)),
+                day(825).plus(Duration::from_secs(7)),
+            ]
+            .into_iter()
+        };
         assert_eq!(first_day(ends(), day(765)), None);
         assert_eq!(first_day(ends(), day(766)), Some(day(825)));
-        assert_eq!(first_day(ends(), day(1_000)), Some(day(825)), "an end in the past counts, too");
+        assert_eq!(
+            first_day(ends(), day(1_000)),
+            Some(day(825)),
+            "an end in the past counts, too"
+        );
         assert_eq!(first_day(std::iter::empty(), day(766)), None);
     }
 }

@@ -34,20 +34,37 @@ pub(crate) fn explain(
     Some(Explanation {
         ip: name.clone(),
         by_leader: leads,
-        owner: view.owner(name).map(|owner| explain_owner(view, leads, ip, owner)),
-        quiet: if moving.is_some() { Vec::new() } else { no_move_reasons(view, leads, ip) },
+        owner: view
+            .owner(name)
+            .map(|owner| explain_owner(view, leads, ip, owner)),
+        quiet: if moving.is_some() {
+            Vec::new()
+        } else {
+            no_move_reasons(view, leads, ip)
+        },
         moving,
-        failover: if leads { forecast(view, me, ip) } else { Forecast::Unknown },
+        failover: if leads {
+            forecast(view, me, ip)
+        } else {
+            Forecast::Unknown
+        },
         candidates: candidates(view, ip),
         tolerated_failures: knows_voters.then(tolerated),
     })
 }
 
-fn explain_owner(view: &View<'_>, leads: bool, ip: &FloatingIpSpec, owner: &Owner) -> OwnerExplanation {
+fn explain_owner(
+    view: &View<'_>,
+    leads: bool,
+    ip: &FloatingIpSpec,
+    owner: &Owner,
+) -> OwnerExplanation {
     let running = view.operation(&ip.name);
-    let mut operations = running.into_iter().chain(view.state.history.iter().rev().map(AsRef::as_ref));
-    let made_by =
-        operations.find(|operation| operation.ip == ip.name && operation.token == Some(owner.token));
+    let mut operations = running
+        .into_iter()
+        .chain(view.state.history.iter().rev().map(AsRef::as_ref));
+    let made_by = operations
+        .find(|operation| operation.ip == ip.name && operation.token == Some(owner.token));
     let node = view.node(owner.node);
     OwnerExplanation {
         node: owner.node,
@@ -88,37 +105,70 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
     }
     match placement::decide(view, ip) {
         PlacementDecision::Stay(_) => stays(view, ip),
-        PlacementDecision::Listen(at) => vec![NoMoveReason::LeaderYoung { remaining: at.since(view.now) }],
+        PlacementDecision::Listen(at) => vec![NoMoveReason::LeaderYoung {
+            remaining: at.since(view.now),
+        }],
         PlacementDecision::CalledOff(_) => vec![NoMoveReason::AbortedByHand],
-        PlacementDecision::Move(_) if view.spec.policy.observe_only => vec![NoMoveReason::ObserveOnly],
+        PlacementDecision::Move(_) if view.spec.policy.observe_only => {
+            vec![NoMoveReason::ObserveOnly]
+        }
         PlacementDecision::Move(_) => vec![NoMoveReason::Proposing],
         PlacementDecision::Blocked(blocked) => {
-            let BlockedMove { cause, rules, unfit } = *blocked;
+            let BlockedMove {
+                cause,
+                rules,
+                unfit,
+            } = *blocked;
             vec![if rules.is_empty() {
-                NoMoveReason::NoCandidate { reason: cause.reason, unfit }
+                NoMoveReason::NoCandidate {
+                    reason: cause.reason,
+                    unfit,
+                }
             } else {
-                NoMoveReason::RulesForbid { reason: cause.reason, rules }
+                NoMoveReason::RulesForbid {
+                    reason: cause.reason,
+                    rules,
+                }
             }]
         }
     }
 }
 
 fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
-    let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
-    let pending = provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
+    let Some(owner) = view.owner(&ip.name) else {
+        return Vec::new();
+    };
+    let pending =
+        provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
     let mut quiet: Vec<_> = pending.into_iter().collect();
     let differences = difference::current(view, ip);
-    let timed = differences.into_iter().find(|found| !found.better.is_empty()).map(|found| found.finding);
-    if timed.is_none() && view.site_of(owner.node).is_some_and(|site| view.health(site).all_bad()) {
+    let timed = differences
+        .into_iter()
+        .find(|found| !found.better.is_empty())
+        .map(|found| found.finding);
+    if timed.is_none()
+        && view
+            .site_of(owner.node)
+            .is_some_and(|site| view.health(site).all_bad())
+    {
         quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
     let has_better = timed.is_some();
     let fault = timed.or_else(|| grade::fault(view, ip, owner.node));
-    quiet.extend(fault.map(|fault| NoMoveReason::OwnerBroken { why: fault.why, has_better }));
-    let last = view.leader_term.lease_manager.last_grant(&ip.name, owner.token);
+    quiet.extend(fault.map(|fault| NoMoveReason::OwnerBroken {
+        why: fault.why,
+        has_better,
+    }));
+    let last = view
+        .leader_term
+        .lease_manager
+        .last_grant(&ip.name, owner.token);
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
     if !renews {
-        let remaining = view.silent_at(&ip.name, owner).max(view.now).since(view.now);
+        let remaining = view
+            .silent_at(&ip.name, owner)
+            .max(view.now)
+            .since(view.now);
         quiet.push(NoMoveReason::LeaseMayHold { remaining });
     } else if quiet.is_empty() {
         quiet.push(NoMoveReason::OwnerWell);
@@ -134,8 +184,20 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
 
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
-    let ranked = placement::ranked(view, ip, Preference { near, last: owner, ..Preference::default() });
-    let urgency = MoveUrgency { automatic: true, unserved: true, reason: Reason::OwnerSilent };
+    let ranked = placement::ranked(
+        view,
+        ip,
+        Preference {
+            near,
+            last: owner,
+            ..Preference::default()
+        },
+    );
+    let urgency = MoveUrgency {
+        automatic: true,
+        unserved: true,
+        reason: Reason::OwnerSilent,
+    };
     let (mut forbidden, mut why) = (Vec::new(), Vec::new());
     if view.spec.policy.observe_only {
         why.push("observe_only is set: moves are only logged".to_owned());
@@ -152,13 +214,17 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     let mut faults = BTreeMap::<_, Vec<_>>::new();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // An unready node gets an address as a last resort, but that does not guarantee service.
-        let broken = || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
+        let broken =
+            || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
         if let Some(unfit) = rules::absent(view, node).or_else(|| rules::unprepared(view, node)) {
             why.push(unfit);
             continue;
         }
         if let Some(fault) = grade::drawback(view, ip, node.id).or_else(broken) {
-            faults.entry(fault.why).or_default().push(node.name.as_str());
+            faults
+                .entry(fault.why)
+                .or_default()
+                .push(node.name.as_str());
             continue;
         }
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
@@ -167,7 +233,12 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
                 let failover_stats = FailoverStats::of(view.state);
                 return Forecast::Possible {
                     target: node.id,
-                    after_crash: prediction::after_release(view, ip, &failover_stats, MoveTrigger::Released),
+                    after_crash: prediction::after_release(
+                        view,
+                        ip,
+                        &failover_stats,
+                        MoveTrigger::Released,
+                    ),
                     after_silence: prediction::after_silence(view, ip, &failover_stats),
                 };
             }
@@ -176,42 +247,74 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
                     forbidden = candidate.rules;
                 }
             }
-            None => why.push(format!("the incarnation of {} is not recorded yet", node.name)),
+            None => why.push(format!(
+                "the incarnation of {} is not recorded yet",
+                node.name
+            )),
         }
     }
     why.extend(
-        faults.iter().map(|(fault, nodes)| format!("{} cannot serve {}: {fault}", nodes.join(", "), ip.name)),
+        faults.iter().map(|(fault, nodes)| {
+            format!("{} cannot serve {}: {fault}", nodes.join(", "), ip.name)
+        }),
     );
-    why.extend(forbidden.iter().filter(|rule| !rule.holds()).map(|rule| rule.detail.clone()));
+    why.extend(
+        forbidden
+            .iter()
+            .filter(|rule| !rule.holds())
+            .map(|rule| rule.detail.clone()),
+    );
     if why.is_empty() {
         why.push("no other node may own the address".to_owned());
     }
-    Forecast::Impossible { rules: forbidden, why }
+    Forecast::Impossible {
+        rules: forbidden,
+        why,
+    }
 }
 
 /// Returns the reason why the loss of the owner would also be the loss of the quorum.
 fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<String> {
     let (heard, missing) = alarms::voters(view, me);
-    let can_vote =
-        |node: NodeId| !view.contact(node).heard().is_some_and(crate::NodeReport::may_miss_elections);
-    let left = heard.iter().filter(|node| Some(**node) != owner && can_vote(**node)).count();
+    let can_vote = |node: NodeId| {
+        !view
+            .contact(node)
+            .heard()
+            .is_some_and(crate::NodeReport::may_miss_elections)
+    };
+    let left = heard
+        .iter()
+        .filter(|node| Some(**node) != owner && can_vote(**node))
+        .count();
     let voters = heard.len() + missing.len();
-    (left <= voters / 2)
-        .then(|| format!("without the owner, {left} of {voters} voters would be left, which is no quorum"))
+    (left <= voters / 2).then(|| {
+        format!("without the owner, {left} of {voters} voters would be left, which is no quorum")
+    })
 }
 
 /// Returns all nodes that may own the address, ranked.
 fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation> {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
-    let ranked = placement::ranked(view, ip, Preference { near, first: owner, ..Preference::default() });
+    let ranked = placement::ranked(
+        view,
+        ip,
+        Preference {
+            near,
+            first: owner,
+            ..Preference::default()
+        },
+    );
     let mut rank = 0;
     let explained = ranked.into_iter().map(|node| {
         let unfit = rules::unfit(view, ip, node);
         let own_rank = unfit.is_none().then_some(rank);
         rank += u32::from(unfit.is_none());
         let (grade, since) = grade::of(view, ip, node.id);
-        let grade_cause = grade::findings(view, ip, node.id).into_iter().next().map(|finding| finding.why);
+        let grade_cause = grade::findings(view, ip, node.id)
+            .into_iter()
+            .next()
+            .map(|finding| finding.why);
         CandidateExplanation {
             node: node.id,
             rank: own_rank,

@@ -5,7 +5,8 @@ use crate::evidence::grade::Grade;
 use crate::moves::rule_result::RuleResult;
 use std::time::Duration;
 use twinsite_model::{
-    FloatingIpName, NodeId, NodeName, OperationId, OperationKind, Reason, SiteName, Step, Token, WallTime,
+    FloatingIpName, NodeId, NodeName, OperationId, OperationKind, Reason, SiteName, Step, Token,
+    WallTime,
 };
 
 /// Explanation of the current state of one address.
@@ -98,7 +99,10 @@ pub enum NoMoveReason {
     /// The owner's site has no healthy upstream, and a move would close tunnels that still work.
     OpenTunnels,
     /// There is a reason to move, and a rule forbids it.
-    RulesForbid { reason: Reason, rules: Vec<RuleResult> },
+    RulesForbid {
+        reason: Reason,
+        rules: Vec<RuleResult>,
+    },
     /// There is a reason to move, but no candidate.
     NoCandidate {
         reason: Reason,

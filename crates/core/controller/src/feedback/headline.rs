@@ -64,7 +64,9 @@ pub enum Severity {
 impl Headline {
     pub const fn severity(&self) -> Severity {
         match self {
-            Self::NotServed(_) | Self::NoCertificate | Self::Alarm(_) | Self::Lossy(_) => Severity::Critical,
+            Self::NotServed(_) | Self::NoCertificate | Self::Alarm(_) | Self::Lossy(_) => {
+                Severity::Critical
+            }
             Self::Moving(..) | Self::NoFailover | Self::Problems(_) => Severity::Warning,
             Self::Unconfirmed => Severity::Unknown,
             Self::Ready | Self::Healthy => Severity::Good,
@@ -74,9 +76,13 @@ impl Headline {
 
 pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
     let unable = view.spec.floating_ips.iter().flat_map(|ip| {
-        view.spec
-            .candidates(ip)
-            .filter_map(move |node| Some((ip.name.clone(), node.id, grade::fault(view, ip, node.id)?.why)))
+        view.spec.candidates(ip).filter_map(move |node| {
+            Some((
+                ip.name.clone(),
+                node.id,
+                grade::fault(view, ip, node.id)?.why,
+            ))
+        })
     });
     let problems = problems::all(view, me);
     Summary {
@@ -89,24 +95,37 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
 }
 
 fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
-    let seconds = view.spec.floating_ips.iter().filter(|ip| ip.joins.is_some());
-    let entrances = seconds.flat_map(|ip| [Some(ip), view.spec.first_entrance(ip)]).flatten();
+    let seconds = view
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| ip.joins.is_some());
+    let entrances = seconds
+        .flat_map(|ip| [Some(ip), view.spec.first_entrance(ip)])
+        .flatten();
     let open = entrances.filter(|ip| view.state.closure(&ip.name).is_none());
-    open.filter(|ip| matches!(service::of(view, ip), Service::Served(_))).map(|ip| ip.name.clone()).collect()
+    open.filter(|ip| matches!(service::of(view, ip), Service::Served(_)))
+        .map(|ip| ip.name.clone())
+        .collect()
 }
 
 fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let ips = &view.spec.floating_ips;
-    let down = problems
-        .iter()
-        .find(|it| !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty());
+    let down = problems.iter().find(|it| {
+        !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty()
+    });
     let settled = ips.iter().filter(|ip| view.operation(&ip.name).is_none());
-    let worst = settled.map(|ip| (grade::impact(view, ip), &ip.name)).min_by_key(|(impact, _)| *impact);
+    let worst = settled
+        .map(|ip| (grade::impact(view, ip), &ip.name))
+        .min_by_key(|(impact, _)| *impact);
     match (worst, ips.iter().find_map(|ip| view.operation(&ip.name))) {
         (Some((Impact::NotServed, ip)), _) => return Headline::NotServed(ip.clone()),
         _ if certificates::are_missing(view) => return Headline::NoCertificate,
         (Some((Impact::PortSilent(port), ip)), _) => {
-            return Headline::Alarm(Alarm::Drift { ip: ip.clone(), what: Drift::PortSilent { port } });
+            return Headline::Alarm(Alarm::Drift {
+                ip: ip.clone(),
+                what: Drift::PortSilent { port },
+            });
         }
         (Some((Impact::BlackHole, ip)), _) => return Headline::Lossy(ip.clone()),
         _ if let Some(ip) = down.and_then(|it| it.unserved.first()) => {
@@ -116,7 +135,12 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         (Some((Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
         _ => {}
     }
-    if let Some(alarm) = view.leader_term.alarms.iter().find(|alarm| alarm.is_critical()) {
+    if let Some(alarm) = view
+        .leader_term
+        .alarms
+        .iter()
+        .find(|alarm| alarm.is_critical())
+    {
         return Headline::Alarm(alarm.clone());
     }
     if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {

@@ -5,8 +5,8 @@ use crate::report::FaultKind;
 use std::time::Duration;
 use strum::IntoStaticStr;
 use twinsite_model::{
-    FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision, SiteName, Token,
-    UpstreamName, WallTime,
+    FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision,
+    SiteName, Token, UpstreamName, WallTime,
 };
 use twinsite_model::{RouteName, acme::HostNames};
 
@@ -91,7 +91,10 @@ pub enum Alarm {
         until: WallTime,
     },
     /// No external probe has confirmed a move.
-    NotVerified { ip: FloatingIpName, operation: OperationId },
+    NotVerified {
+        ip: FloatingIpName,
+        operation: OperationId,
+    },
     /// The committed owner, the held address, the external probes and the announcements are inconsistent.
     Drift {
         ip: FloatingIpName,

@@ -62,29 +62,48 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
     let ip = view.ip(&request.ip);
     let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
     let choice = manual_moves::choose(view, ip, request)?;
-    let running = view.operation(&ip.name).map(|running| OperatorRefusal::OperationRunning(running.id));
+    let running = view
+        .operation(&ip.name)
+        .map(|running| OperatorRefusal::OperationRunning(running.id));
     let owner = view.owner(&ip.name);
-    let load = owner.and_then(|owner| view.contact(owner.node).heard()).map(|report| report.load);
+    let load = owner
+        .and_then(|owner| view.contact(owner.node).heard())
+        .map(|report| report.load);
     let fence = fence(view, ip, choice.kind, request);
     let commit = commit(view);
     let steps = steps(view, ip, choice.kind, &fence, commit);
     let target = choice.target.as_ref().map(|target| target.node);
-    let loads =
-        view.spec.nodes.iter().filter_map(|node| Some((node.id, view.contact(node.id).heard()?.load)));
+    let loads = view
+        .spec
+        .nodes
+        .iter()
+        .filter_map(|node| Some((node.id, view.contact(node.id).heard()?.load)));
     let tries_to_keep =
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
         tries_to_keep
-            && view.contact(*node).heard().is_some_and(|report| report.faults.contains_key(&FaultKind::Relay))
+            && view
+                .contact(*node)
+                .heard()
+                .is_some_and(|report| report.faults.contains_key(&FaultKind::Relay))
     };
-    let failed_relays: Vec<_> =
-        owner.map(|owner| owner.node).into_iter().chain(target).filter(has_failed).collect();
+    let failed_relays: Vec<_> = owner
+        .map(|owner| owner.node)
+        .into_iter()
+        .chain(target)
+        .filter(has_failed)
+        .collect();
     Ok(Plan {
         keeps_connections: tries_to_keep && failed_relays.is_empty(),
         failed_relays,
         streams: load.map_or(0, |load| load.streams),
-        stranded_tunnels: load.filter(|_| tries_to_keep).map_or(0, |load| load.stranded_tunnels),
-        keepers: loads.map(|(node, load)| (node, load.carried)).filter(|(_, count)| *count > 0).collect(),
+        stranded_tunnels: load
+            .filter(|_| tries_to_keep)
+            .map_or(0, |load| load.stranded_tunnels),
+        keepers: loads
+            .map(|(node, load)| (node, load.carried))
+            .filter(|(_, count)| *count > 0)
+            .collect(),
         ip: ip.name.clone(),
         kind: choice.kind,
         from: owner.map(|owner| owner.node),
@@ -106,10 +125,12 @@ pub const fn keeps_connections(kind: OperationKind, reason: Reason) -> bool {
 /// Whether both nodes relay. Calls reconnect all the same if their media goes to the address and is not forwarded.
 fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> bool {
     let relays = |node: Option<NodeId>| {
-        node.and_then(|node| view.contact(node).heard()).is_some_and(|it| it.load.relays)
+        node.and_then(|node| view.contact(node).heard())
+            .is_some_and(|it| it.load.relays)
     };
-    let announces =
-        |upstream: &UpstreamSpec| view.index.expected_announcement(&upstream.name) == Some(ip.address);
+    let announces = |upstream: &UpstreamSpec| {
+        view.index.expected_announcement(&upstream.name) == Some(ip.address)
+    };
     let loses_media = !view.spec.media.forward && view.spec.upstreams.iter().any(announces);
     let ends = [view.owner(&ip.name).map(|owner| owner.node), target];
     !ip.address.is_loopback() && ends.into_iter().all(relays) && !loses_media
@@ -117,14 +138,28 @@ fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> boo
 
 /// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner waits for
 /// the rest of the lease.
-fn outage(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, fence: &MovePlanStep) -> Prediction {
+fn outage(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    kind: OperationKind,
+    fence: &MovePlanStep,
+) -> Prediction {
     let responds = view.owner(&ip.name).is_some_and(|owner| {
         placement::owner_gone(view, ip, owner).is_err() && view.contact(owner.node).is_heard()
     });
     if kind.drains() && responds {
-        return prediction::after_release(view, ip, &FailoverStats::of(view.state), MoveTrigger::Planned);
+        return prediction::after_release(
+            view,
+            ip,
+            &FailoverStats::of(view.state),
+            MoveTrigger::Planned,
+        );
     }
-    let wait = if responds { Duration::ZERO } else { fence.at_most };
+    let wait = if responds {
+        Duration::ZERO
+    } else {
+        fence.at_most
+    };
     Prediction::by_timings(wait + prediction::usual_handover(view, ip))
 }
 
@@ -133,22 +168,46 @@ fn commit(view: &View<'_>) -> Duration {
     view.timing.heartbeat
 }
 
-fn fence(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, request: &MoveRequest) -> MovePlanStep {
-    let step = |what: String, at_most| MovePlanStep { step: Step::Fence, what, at_most };
+fn fence(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    kind: OperationKind,
+    request: &MoveRequest,
+) -> MovePlanStep {
+    let step = |what: String, at_most| MovePlanStep {
+        step: Step::Fence,
+        what,
+        at_most,
+    };
     let Some(owner) = view.owner(&ip.name) else {
         return step("no node owns the address".to_owned(), Duration::ZERO);
     };
     let name = view.name(owner.node);
     if request.kind == (MoveKind::Forced { attested: true }) {
-        return step(format!("{name} was attested to be powered off"), Duration::ZERO);
+        return step(
+            format!("{name} was attested to be powered off"),
+            Duration::ZERO,
+        );
     }
     match placement::owner_gone(view, ip, owner) {
         Err(_) if view.contact(owner.node).is_heard() => {
-            let what = if kind.drains() { "releases" } else { "can no longer renew, and releases" };
-            step(format!("{name} {what} token {}", owner.token), commit(view) + view.timing.slack)
+            let what = if kind.drains() {
+                "releases"
+            } else {
+                "can no longer renew, and releases"
+            };
+            step(
+                format!("{name} {what} token {}", owner.token),
+                commit(view) + view.timing.slack,
+            )
         }
         _ => {
-            let wait = view.leader_term.lease_manager.fence_at(&ip.name).max(view.now).since(view.now);
+            let wait = view
+                .leader_term
+                .lease_manager
+                .fence_at(&ip.name)
+                .max(view.now)
+                .since(view.now);
             let wait = if view.leader_term.lease_manager.is_released(&ip.name, owner) {
                 Duration::ZERO
             } else {
@@ -167,21 +226,39 @@ fn steps(
     commit: Duration,
 ) -> Vec<MovePlanStep> {
     let observe = journal::observe_limit(view, ip.provider.needs_calls());
-    let step = |step, what: &str, at_most| MovePlanStep { step, what: what.to_owned(), at_most };
-    let mut steps =
-        vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];
+    let step = |step, what: &str, at_most| MovePlanStep {
+        step,
+        what: what.to_owned(),
+        at_most,
+    };
+    let mut steps = vec![step(
+        Step::Decide,
+        "the rules are checked again, and the decision is committed",
+        commit,
+    )];
     if kind.drains() {
         let limit = view.spec.policy.drain_timeout.0;
-        let owner = view.owner(&ip.name).and_then(|owner| view.contact(owner.node).heard());
-        let mut what = "the owner hands its connections to the relay, or finishes their requests".to_owned();
+        let owner = view
+            .owner(&ip.name)
+            .and_then(|owner| view.contact(owner.node).heard());
+        let mut what =
+            "the owner hands its connections to the relay, or finishes their requests".to_owned();
         if owner.is_some_and(|report| report.load.has_program) {
             what += "; the traffic of its local program is not kept";
         }
         steps.push(step(Step::Drain, &what, limit));
     }
     steps.push(fence.clone());
-    steps.push(step(Step::Move, "the target gets the next token and the address", commit));
-    steps.push(step(Step::Observe, "the target reports that it holds the address", observe));
+    steps.push(step(
+        Step::Move,
+        "the target gets the next token and the address",
+        commit,
+    ));
+    steps.push(step(
+        Step::Observe,
+        "the target reports that it holds the address",
+        observe,
+    ));
     if view.spec.media.enabled {
         steps.push(step(
             Step::Announce,

@@ -23,7 +23,10 @@ impl Prediction {
     }
 
     fn measured(spread: DurationPercentiles, beside: Duration) -> Self {
-        Self { about: spread.median + beside, moves: u32::try_from(spread.count).unwrap_or(u32::MAX) }
+        Self {
+            about: spread.median + beside,
+            moves: u32::try_from(spread.count).unwrap_or(u32::MAX),
+        }
     }
 }
 
@@ -32,7 +35,11 @@ const COMMIT: Duration = Duration::from_millis(10);
 
 /// Estimates the time from the fence until the target holds the address: four commits, and the call of a provider.
 pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
-    let provider = if ip.provider.needs_calls() { view.timing.provider_call } else { Duration::ZERO };
+    let provider = if ip.provider.needs_calls() {
+        view.timing.provider_call
+    } else {
+        Duration::ZERO
+    };
     4 * COMMIT + provider
 }
 

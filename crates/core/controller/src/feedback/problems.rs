@@ -85,14 +85,21 @@ pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
     let (mut left, mut groups) = (symptoms::all(view, me), Vec::new());
     while let Some(first) = left.first().cloned() {
         let cause = cause_of(view, me, &first, &left);
-        let explained: Vec<_> =
-            left.extract_if(.., |it| *it == first || explains(view, &cause, it)).collect();
+        let explained: Vec<_> = left
+            .extract_if(.., |it| *it == first || explains(view, &cause, it))
+            .collect();
         groups.push((cause, explained));
     }
     let groups = changes::blame(view, groups).into_iter();
-    let mut problems: Vec<_> = groups.map(|(cause, symptoms)| problem(view, cause, &symptoms)).collect();
+    let mut problems: Vec<_> = groups
+        .map(|(cause, symptoms)| problem(view, cause, &symptoms))
+        .collect();
     problems.sort_by_key(|it| {
-        (it.unserved.is_empty(), !it.is_critical, !matches!(it.cause, Cause::Change { .. }))
+        (
+            it.unserved.is_empty(),
+            !it.is_critical,
+            !matches!(it.cause, Cause::Change { .. }),
+        )
     });
     problems
 }
@@ -100,30 +107,47 @@ pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
 /// Returns the cause behind a symptom that no earlier cause explains. `left` has all such symptoms.
 fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> Cause {
     if let Some((_, why)) = first.node_fault() {
-        let same = left.iter().filter_map(Symptom::node_fault).filter(|(_, other)| *other == why);
+        let same = left
+            .iter()
+            .filter_map(Symptom::node_fault)
+            .filter(|(_, other)| *other == why);
         let mut nodes: Vec<_> = same.map(|(node, _)| node).collect();
         nodes.sort_unstable();
         nodes.dedup();
-        return Cause::NodeFault { nodes, why: why.to_owned() };
+        return Cause::NodeFault {
+            nodes,
+            why: why.to_owned(),
+        };
     }
     match first {
         Symptom::Paused => Cause::Paused,
         Symptom::Missing(nodes) => {
             let (heard, missing) = alarms::voters(view, me);
             let tolerated = alarms::tolerated(heard.len(), heard.len() + missing.len());
-            Cause::Missing { nodes: nodes.clone(), tolerated: (!missing.is_empty()).then_some(tolerated) }
+            Cause::Missing {
+                nodes: nodes.clone(),
+                tolerated: (!missing.is_empty()).then_some(tolerated),
+            }
         }
         Symptom::Unhealthy(_) => {
-            let sites = left
-                .iter()
-                .filter_map(|it| if let Symptom::Unhealthy(site) = it { Some(site) } else { None });
-            let upstreams = sites.flat_map(|site| view.state.upstreams_at(site, Verdict::Unhealthy));
+            let sites = left.iter().filter_map(|it| {
+                if let Symptom::Unhealthy(site) = it {
+                    Some(site)
+                } else {
+                    None
+                }
+            });
+            let upstreams =
+                sites.flat_map(|site| view.state.upstreams_at(site, Verdict::Unhealthy));
             let upstreams = upstreams.filter(|upstream| !view.spec.may_be_replica(&upstream.name));
             Cause::Upstreams(upstreams.map(|upstream| upstream.name.clone()).collect())
         }
         Symptom::NoCertificate => {
-            let is_order = |it: &Symptom| matches!(it, Symptom::Alarm(Alarm::CertificateNotRenewed { .. }));
-            Cause::NoCertificate { has_failed: left.iter().any(is_order) }
+            let is_order =
+                |it: &Symptom| matches!(it, Symptom::Alarm(Alarm::CertificateNotRenewed { .. }));
+            Cause::NoCertificate {
+                has_failed: left.iter().any(is_order),
+            }
         }
         Symptom::Down(ip, _) => Cause::Vacant(ip.clone()),
         Symptom::Alarm(alarm @ Alarm::ProviderUnable { ip, node }) => {
@@ -131,8 +155,16 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             let Some((_, why)) = unable.iter().find(|(other, _)| other == node) else {
                 return Cause::Alarm(alarm.clone());
             };
-            let nodes = unable.iter().filter(|(_, other)| other == why).map(|(node, _)| *node).collect();
-            Cause::Provider { ip: ip.clone(), nodes, why: (*why).to_owned() }
+            let nodes = unable
+                .iter()
+                .filter(|(_, other)| other == why)
+                .map(|(node, _)| *node)
+                .collect();
+            Cause::Provider {
+                ip: ip.clone(),
+                nodes,
+                why: (*why).to_owned(),
+            }
         }
         Symptom::Alarm(alarm) => Cause::Alarm(alarm.clone()),
     }
@@ -142,13 +174,18 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
     let alarm = symptom.alarm();
     match cause {
         Cause::Change { .. } => false,
-        Cause::Paused => symptom.unserved().is_some_and(|ip| symptoms::waits_for_resume(view, ip)),
+        Cause::Paused => symptom
+            .unserved()
+            .is_some_and(|ip| symptoms::waits_for_resume(view, ip)),
         Cause::Missing { nodes, .. } => follows_from_loss(view, nodes, symptom),
         Cause::Provider { ip, nodes, .. } => match alarm {
             Some(Alarm::ProviderUnable { node, .. }) => nodes.contains(node),
             _ => {
-                let is_stuck =
-                    |ip| provider_calls::pending(view, ip).and(provider_calls::unmovable(view, ip)).is_some();
+                let is_stuck = |ip| {
+                    provider_calls::pending(view, ip)
+                        .and(provider_calls::unmovable(view, ip))
+                        .is_some()
+                };
                 symptom.unreached() == Some(ip)
                     && symptom.node_fault().is_none()
                     && view.ip(ip).is_some_and(is_stuck)
@@ -164,16 +201,23 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                             | Alarm::RequestsFail { .. }
                     )
                 )
-                || symptom.node_fault().is_some_and(|(_, why)| why.contains("certificate"))
+                || symptom
+                    .node_fault()
+                    .is_some_and(|(_, why)| why.contains("certificate"))
         }
         Cause::Upstreams(_) => follows_from_upstreams(view, symptom, |_| true),
         Cause::Alarm(Alarm::RedisMissing) => {
             // A health page behind the session store fails too.
-            matches!(alarm, Some(Alarm::RedisImpaired { .. } | Alarm::RequestsFail { .. }))
-                || (!has_healthy_upstream(view) && follows_from_upstreams(view, symptom, |_| true))
+            matches!(
+                alarm,
+                Some(Alarm::RedisImpaired { .. } | Alarm::RequestsFail { .. })
+            ) || (!has_healthy_upstream(view) && follows_from_upstreams(view, symptom, |_| true))
         }
         Cause::NodeFault { nodes, why } => {
-            let is_owner = |ip| view.owner(ip).is_some_and(|owner| nodes.contains(&owner.node));
+            let is_owner = |ip| {
+                view.owner(ip)
+                    .is_some_and(|owner| nodes.contains(&owner.node))
+            };
             match (symptom, symptom.node_fault()) {
                 (_, Some((node, other))) => {
                     other == why || (nodes.contains(&node) && symptom.unserved().is_some())
@@ -186,9 +230,12 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                 (Symptom::Alarm(Alarm::NoStandby { ip } | Alarm::NotServed { ip, .. }), _) => {
                     has_candidate(view, ip, nodes)
                 }
-                (Symptom::Alarm(Alarm::NodeDegraded { node, why: other, .. }), _) => {
-                    nodes.contains(node) && other == why
-                }
+                (
+                    Symptom::Alarm(Alarm::NodeDegraded {
+                        node, why: other, ..
+                    }),
+                    _,
+                ) => nodes.contains(node) && other == why,
                 _ => symptom.unreached().is_some_and(is_owner),
             }
         }
@@ -197,7 +244,9 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
         }
         Cause::Vacant(ip) => symptom.unreached() == Some(ip),
         Cause::Alarm(alarm) => {
-            let ip = alarm.ip().filter(|_| alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. }));
+            let ip = alarm
+                .ip()
+                .filter(|_| alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. }));
             ip.is_some() && symptom.unreached() == ip
         }
     }
@@ -206,10 +255,21 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
 fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> bool {
     let has_redis = |node: &NodeId| view.spec.redis_server(*node).is_some();
     let went_with_hosts = |site: &SiteName| {
-        let mut nodes = view.spec.nodes.iter().filter(|node| node.site == *site).peekable();
-        let hosts: Vec<_> = lost.iter().filter_map(|node| Some(view.node(*node)?.peer.ip())).collect();
-        let is_on_lost_host =
-            |address: &str| address.parse().is_ok_and(|at: SocketAddr| hosts.contains(&at.ip()));
+        let mut nodes = view
+            .spec
+            .nodes
+            .iter()
+            .filter(|node| node.site == *site)
+            .peekable();
+        let hosts: Vec<_> = lost
+            .iter()
+            .filter_map(|node| Some(view.node(*node)?.peer.ip()))
+            .collect();
+        let is_on_lost_host = |address: &str| {
+            address
+                .parse()
+                .is_ok_and(|at: SocketAddr| hosts.contains(&at.ip()))
+        };
         (nodes.peek().is_some() && nodes.all(|node| lost.contains(&node.id)))
             || view
                 .state
@@ -217,19 +277,32 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
                 .all(|it| is_on_lost_host(&it.address) || view.spec.may_be_replica(&it.name))
     };
     let gets_packets = |ip| {
-        view.ip(ip).and_then(|ip| provider_calls::receiver(view, ip)).is_some_and(|node| lost.contains(&node))
+        view.ip(ip)
+            .and_then(|ip| provider_calls::receiver(view, ip))
+            .is_some_and(|node| lost.contains(&node))
     };
     match symptom {
         Symptom::Alarm(
-            Alarm::RedundancyLost { .. } | Alarm::NodeDegraded { kind: FaultKind::PeerLink, .. },
+            Alarm::RedundancyLost { .. }
+            | Alarm::NodeDegraded {
+                kind: FaultKind::PeerLink,
+                ..
+            },
         ) => true,
         Symptom::Alarm(
-            Alarm::NoStandby { ip } | Alarm::NotServed { ip, obstacle: Obstacle::NoCandidate },
+            Alarm::NoStandby { ip }
+            | Alarm::NotServed {
+                ip,
+                obstacle: Obstacle::NoCandidate,
+            },
         ) => has_candidate(view, ip, lost),
         Symptom::Alarm(Alarm::RedisAlone { .. }) => lost.iter().any(has_redis),
-        Symptom::Alarm(Alarm::RedisMissing) => {
-            view.state.redis.primary.as_ref().is_some_and(|it| lost.contains(&it.node))
-        }
+        Symptom::Alarm(Alarm::RedisMissing) => view
+            .state
+            .redis
+            .primary
+            .as_ref()
+            .is_some_and(|it| lost.contains(&it.node)),
         Symptom::Down(_, Failure::Vacant(Some(node))) if lost.contains(node) => true,
         _ => {
             symptom.unreached().is_some_and(gets_packets)
@@ -239,11 +312,21 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
 }
 
 /// Whether the unhealthy upstreams of some sites explain a symptom.
-fn follows_from_upstreams(view: &View<'_>, symptom: &Symptom, is_meant: impl Fn(&SiteName) -> bool) -> bool {
+fn follows_from_upstreams(
+    view: &View<'_>,
+    symptom: &Symptom,
+    is_meant: impl Fn(&SiteName) -> bool,
+) -> bool {
     let is_total = || {
-        let mut sites =
-            view.spec.sites.iter().filter(|site| view.health(&site.name).upstreams > 0).peekable();
-        sites.peek().is_some() && !has_healthy_upstream(view) && sites.all(|site| is_meant(&site.name))
+        let mut sites = view
+            .spec
+            .sites
+            .iter()
+            .filter(|site| view.health(&site.name).upstreams > 0)
+            .peekable();
+        sites.peek().is_some()
+            && !has_healthy_upstream(view)
+            && sites.all(|site| is_meant(&site.name))
     };
     match symptom {
         Symptom::Unhealthy(site) | Symptom::Alarm(Alarm::SiteUnhealthy { site }) => is_meant(site),
@@ -253,34 +336,76 @@ fn follows_from_upstreams(view: &View<'_>, symptom: &Symptom, is_meant: impl Fn(
 }
 
 fn has_healthy_upstream(view: &View<'_>) -> bool {
-    view.spec.sites.iter().map(|site| view.health(&site.name)).any(|it| it.unhealthy < it.upstreams)
+    view.spec
+        .sites
+        .iter()
+        .map(|site| view.health(&site.name))
+        .any(|it| it.unhealthy < it.upstreams)
 }
 
 fn has_candidate(view: &View<'_>, ip: &FloatingIpName, nodes: &[NodeId]) -> bool {
-    view.ip(ip).is_some_and(|ip| view.spec.candidates(ip).any(|node| nodes.contains(&node.id)))
+    view.ip(ip).is_some_and(|ip| {
+        view.spec
+            .candidates(ip)
+            .any(|node| nodes.contains(&node.id))
+    })
 }
 
 fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
-    let down =
-        symptoms.iter().filter_map(|it| if let Symptom::Down(ip, _) = it { Some(ip.clone()) } else { None });
+    let down = symptoms.iter().filter_map(|it| {
+        if let Symptom::Down(ip, _) = it {
+            Some(ip.clone())
+        } else {
+            None
+        }
+    });
     let unserved: Vec<_> = down.collect();
-    let mut conditions: Vec<_> = symptoms.iter().filter_map(Symptom::alarm).cloned().collect();
-    conditions.sort_by_key(|alarm| (!matches!(alarm, Alarm::NotServed { .. }), !alarm.is_critical()));
-    let mut ips = unserved.iter().chain(conditions.iter().filter_map(Alarm::ip));
-    let ip = ips.next().filter(|first| ips.all(|other| other == *first)).cloned();
+    let mut conditions: Vec<_> = symptoms
+        .iter()
+        .filter_map(Symptom::alarm)
+        .cloned()
+        .collect();
+    conditions.sort_by_key(|alarm| {
+        (
+            !matches!(alarm, Alarm::NotServed { .. }),
+            !alarm.is_critical(),
+        )
+    });
+    let mut ips = unserved
+        .iter()
+        .chain(conditions.iter().filter_map(Alarm::ip));
+    let ip = ips
+        .next()
+        .filter(|first| ips.all(|other| other == *first))
+        .cloned();
     let is_critical = !unserved.is_empty()
         || conditions.iter().any(Alarm::is_critical)
         || symptoms.contains(&Symptom::NoCertificate);
     let repair = repair(view, &cause, ip.as_ref().filter(|_| !unserved.is_empty()));
-    Problem { lead: lead(view, &conditions), cause, is_critical, ip, unserved, conditions, repair }
+    Problem {
+        lead: lead(view, &conditions),
+        cause,
+        is_critical,
+        ip,
+        unserved,
+        conditions,
+        repair,
+    }
 }
 
 /// The first condition is worth a short wait, because it would get a second notification.
 fn lead(view: &View<'_>, conditions: &[Alarm]) -> Option<Alarm> {
-    let raised = conditions.iter().find(|alarm| view.leader_term.alarms.contains(alarm))?;
+    let raised = conditions
+        .iter()
+        .find(|alarm| view.leader_term.alarms.contains(alarm))?;
     let has_waited = |since: &_| view.now >= *since + 2 * alarms::delay(view);
-    (Some(raised) == conditions.first() || view.leader_term.pending_alarms.get(raised).is_none_or(has_waited))
-        .then(|| raised.clone())
+    (Some(raised) == conditions.first()
+        || view
+            .leader_term
+            .pending_alarms
+            .get(raised)
+            .is_none_or(has_waited))
+    .then(|| raised.clone())
 }
 
 fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> Option<Repair> {
@@ -289,14 +414,23 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
         Cause::Change { later_changes, .. } => {
             let former = view.state.earlier_specs.iter().nth_back(*later_changes)?;
-            let has_all = view.spec.nodes.iter().all(|node| former.spec.node(node.id).is_some());
+            let has_all = view
+                .spec
+                .nodes
+                .iter()
+                .all(|node| former.spec.node(node.id).is_some());
             (has_all && former.spec.nodes.len() == view.spec.nodes.len())
                 .then_some(Repair::Rollback(former.revision))
         }
         _ => {
-            let ip = view.ip(unserved?).filter(|ip| view.operation(&ip.name).is_none())?;
+            let ip = view
+                .ip(unserved?)
+                .filter(|ip| view.operation(&ip.name).is_none())?;
             let owner = view.owner(&ip.name).map(|owner| owner.node);
-            let mut others = view.spec.candidates(ip).filter(|node| Some(node.id) != owner);
+            let mut others = view
+                .spec
+                .candidates(ip)
+                .filter(|node| Some(node.id) != owner);
             let can_serve = others.any(|node| {
                 rules::unfit(view, ip, node).is_none() && grade::fault(view, ip, node.id).is_none()
             });

@@ -37,15 +37,24 @@ impl Summary {
     pub fn headline_text(&self, state: &State) -> String {
         match &self.headline {
             Headline::NotServed(ip) => {
-                let others =
-                    self.problems.iter().flat_map(|problem| &problem.unserved).filter(|other| *other != ip);
+                let others = self
+                    .problems
+                    .iter()
+                    .flat_map(|problem| &problem.unserved)
+                    .filter(|other| *other != ip);
                 down(state, std::iter::once(ip).chain(others))
                     + &self.other_entrance(state, ip).unwrap_or_default()
             }
             Headline::NoCertificate => "HTTPS is not served: every handshake fails".to_owned(),
             Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
-            Headline::Alarm(Alarm::Drift { ip, what: Drift::PortSilent { port } }) => {
-                format!("DOWN: port {port} of {} does not respond", address(state, ip))
+            Headline::Alarm(Alarm::Drift {
+                ip,
+                what: Drift::PortSilent { port },
+            }) => {
+                format!(
+                    "DOWN: port {port} of {} does not respond",
+                    address(state, ip)
+                )
             }
             Headline::Alarm(alarm) => consequence(alarm).trim_end_matches('.').to_owned(),
             Headline::Lossy(ip) => format!("{ip} is served only in part: many probes fail"),
@@ -63,7 +72,10 @@ impl Summary {
         let spec = state.spec.as_ref()?;
         let mut others = spec.other_entrances(spec.floating_ip(ip)?);
         let served = others.find(|other| self.served_entrances.contains(&other.name))?;
-        Some(format!("; only clients that reach {} are", address(state, &served.name)))
+        Some(format!(
+            "; only clients that reach {} are",
+            address(state, &served.name)
+        ))
     }
 
     /// Words one of the problems.
@@ -92,9 +104,17 @@ impl Summary {
             Cause::Change { effects, .. } => &effects[..],
             cause => std::slice::from_ref(cause),
         };
-        let effects = causes.iter().filter(|cause| **cause != problem.cause).map(|cause| cause.title(state));
+        let effects = causes
+            .iter()
+            .filter(|cause| **cause != problem.cause)
+            .map(|cause| cause.title(state));
         let mut consequences: Vec<_> = effects
-            .chain(problem.conditions.iter().filter_map(|alarm| follows(state, causes, alarm)))
+            .chain(
+                problem
+                    .conditions
+                    .iter()
+                    .filter_map(|alarm| follows(state, causes, alarm)),
+            )
             .collect();
         consequences.dedup();
         let mut title = problem.cause.title(state);
@@ -120,25 +140,30 @@ impl Cause {
     pub(crate) fn title(&self, state: &State) -> String {
         let names = |nodes: &[NodeId]| list(nodes.iter().map(|node| state.node_name(*node)));
         match self {
-            Self::Change { later_changes, .. } => {
-                change(state, *later_changes).unwrap_or_else(|| "The specification was changed".to_owned())
-            }
+            Self::Change { later_changes, .. } => change(state, *later_changes)
+                .unwrap_or_else(|| "The specification was changed".to_owned()),
             Self::Paused => state.pause.as_ref().map_or_else(String::new, |pause| {
                 let reason = twinsite_diagnostics::one_line(&pause.reason);
-                let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+                let reason = if reason.is_empty() {
+                    String::new()
+                } else {
+                    format!(": {reason}")
+                };
                 format!(
                     "{} paused automatic moves until {}{reason}",
                     author(&pause.by),
                     pause.until.to_minute()
                 )
             }),
-            Self::Missing { nodes, tolerated: None }
-                if nodes.iter().all(|it| !state.nodes.contains_key(it)) =>
-            {
+            Self::Missing {
+                nodes,
+                tolerated: None,
+            } if nodes.iter().all(|it| !state.nodes.contains_key(it)) => {
                 format!("{} was added, but has not started yet", names(nodes))
             }
             Self::Missing { nodes, tolerated } => {
-                let tolerance = tolerated.map(|tolerated| format!("; {}", alarms::tolerance(tolerated)));
+                let tolerance =
+                    tolerated.map(|tolerated| format!("; {}", alarms::tolerance(tolerated)));
                 format!(
                     "{}{} missing{}",
                     lost_site(state, nodes),
@@ -147,21 +172,36 @@ impl Cause {
                 )
             }
             Self::Provider { ip, nodes, why } => {
-                format!("{} could not move {ip} at its provider: {why}", names(nodes))
+                format!(
+                    "{} could not move {ip} at its provider: {why}",
+                    names(nodes)
+                )
             }
             Self::NoCertificate { .. } => {
-                let error =
-                    state.acme.certificates.values().find_map(|record| Some(&record.failure.as_ref()?.error));
+                let error = state
+                    .acme
+                    .certificates
+                    .values()
+                    .find_map(|record| Some(&record.failure.as_ref()?.error));
                 error.map_or_else(
                     || "There is no certificate yet".to_owned(),
                     |error| format!("There is no certificate: {error}"),
                 )
             }
             Self::Upstreams(upstreams) => unhealthy(state, upstreams),
-            Self::NodeFault { nodes, why } => format!("{} cannot serve clients: {why}", names(nodes)),
-            Self::Vacant(ip) => match state.floating_ips.get(ip).and_then(|entry| entry.operation.as_ref()) {
+            Self::NodeFault { nodes, why } => {
+                format!("{} cannot serve clients: {why}", names(nodes))
+            }
+            Self::Vacant(ip) => match state
+                .floating_ips
+                .get(ip)
+                .and_then(|entry| entry.operation.as_ref())
+            {
                 Some(operation) => {
-                    format!("{ip} has not arrived at {} yet", state.node_name(operation.target))
+                    format!(
+                        "{ip} has not arrived at {} yet",
+                        state.node_name(operation.target)
+                    )
                 }
                 None => format!("No running node has {ip}"),
             },
@@ -171,12 +211,17 @@ impl Cause {
 }
 
 fn remedy(state: &State, problem: &Problem) -> String {
-    let failover = problem.ip.as_ref().filter(|_| problem.repair == Some(Repair::Failover));
+    let failover = problem
+        .ip
+        .as_ref()
+        .filter(|_| problem.repair == Some(Repair::Failover));
     let text = match &problem.cause {
         Cause::Change { .. } if problem.repair.is_none() => {
             "`twinsite spec history` lists the changes. Apply a file without that one."
         }
-        Cause::Change { later_changes: 1.., .. } if let Some(Repair::Rollback(revision)) = problem.repair => {
+        Cause::Change {
+            later_changes: 1.., ..
+        } if let Some(Repair::Rollback(revision)) = problem.repair => {
             return format!(
                 "`twinsite spec rollback --revision {revision}` undoes that, and the changes after it."
             );
@@ -186,13 +231,19 @@ fn remedy(state: &State, problem: &Problem) -> String {
         }
         Cause::Change { .. } => "`twinsite spec rollback` undoes that.",
         Cause::Paused => "`twinsite resume` ends the pause.",
-        Cause::Missing { .. } => "`systemctl status twinsite-node` on each missing host shows the cause.",
-        Cause::Provider { .. } => "After the repair, `twinsite check --all` shows whether a move would work.",
+        Cause::Missing { .. } => {
+            "`systemctl status twinsite-node` on each missing host shows the cause."
+        }
+        Cause::Provider { .. } => {
+            "After the repair, `twinsite check --all` shows whether a move would work."
+        }
         Cause::NoCertificate { .. } => {
             "`twinsite certificate list` shows the order, and `twinsite certificate renew` repeats it."
         }
         Cause::Upstreams(_) => "`twinsite upstream list` shows each probe.",
-        _ if let Some(ip) = failover => return format!("`twinsite failover --ip {ip}` moves the address."),
+        _ if let Some(ip) = failover => {
+            return format!("`twinsite failover --ip {ip}` moves the address.");
+        }
         Cause::NodeFault { why, .. } if why.contains("certificate") => {
             "`twinsite certificate list` shows each host's certificates."
         }
@@ -216,14 +267,21 @@ fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
         | Alarm::ProviderUnable { .. }
         | Alarm::NodeUnable { .. }
         | Alarm::NotServed { .. }
-        | Alarm::Drift { what: Drift::OutsideSilent, .. } => None,
+        | Alarm::Drift {
+            what: Drift::OutsideSilent,
+            ..
+        } => None,
         Alarm::NodeDegraded { why, .. }
-            if causes.iter().any(|it| matches!(it, Cause::NodeFault { why: own, .. } if own == why)) =>
+            if causes
+                .iter()
+                .any(|it| matches!(it, Cause::NodeFault { why: own, .. } if own == why)) =>
         {
             None
         }
         _ if causes.iter().any(is_said) => None,
-        Alarm::RequestsFail { node, .. } => Some(format!("Requests through {} fail", state.node_name(*node))),
+        Alarm::RequestsFail { node, .. } => {
+            Some(format!("Requests through {} fail", state.node_name(*node)))
+        }
         _ => Some(describe_alarm(alarm, &|node| state.node_name(node)).0),
     }
 }
@@ -239,9 +297,16 @@ fn change(state: &State, later_changes: usize) -> Option<String> {
         .or(state.wanted_spec().map(AsRef::as_ref))?;
     let former = earlier.next()?;
     let changes = diff::changes(&former.spec, new);
-    let more = if changes.len() > 1 { format!(" and {} more", changes.len() - 1) } else { String::new() };
+    let more = if changes.len() > 1 {
+        format!(" and {} more", changes.len() - 1)
+    } else {
+        String::new()
+    };
     let (by, at) = (author(&former.replaced_by), former.until.to_minute());
-    Some(format!("It began after {by} changed the specification at {at}: {}{more}", changes.first()?.key))
+    Some(format!(
+        "It began after {by} changed the specification at {at}: {}{more}",
+        changes.first()?.key
+    ))
 }
 
 /// Omits the role of a caller whose name is the same, as in `admin admin`.
@@ -257,8 +322,9 @@ fn unhealthy(state: &State, upstreams: &[UpstreamName]) -> String {
         let mut lines = state.verdicts.get(upstream)?.evidence.iter();
         lines.find_map(|line| line.split_once(": bad (")?.1.strip_suffix(')'))
     };
-    let example =
-        upstreams.iter().find_map(|upstream| Some(format!(" ({upstream}: {})", failure(upstream)?)));
+    let example = upstreams
+        .iter()
+        .find_map(|upstream| Some(format!(" ({upstream}: {})", failure(upstream)?)));
     let subject = if all.all(|it| state.verdict(&it.name) == Verdict::Unhealthy) {
         "No upstream is healthy".to_owned()
     } else {
@@ -269,9 +335,15 @@ fn unhealthy(state: &State, upstreams: &[UpstreamName]) -> String {
 
 /// Returns the beginning of a title if the nodes are all of one site that serves.
 fn lost_site(state: &State, nodes: &[NodeId]) -> String {
-    let Some(spec) = &state.spec else { return String::new() };
+    let Some(spec) = &state.spec else {
+        return String::new();
+    };
     let is_lost = |site: &&twinsite_model::spec::SiteSpec| {
-        let mut here = spec.nodes.iter().filter(|node| node.site == site.name).peekable();
+        let mut here = spec
+            .nodes
+            .iter()
+            .filter(|node| node.site == site.name)
+            .peekable();
         !site.witness && here.peek().is_some() && here.all(|node| nodes.contains(&node.id))
     };
     spec.sites
@@ -283,7 +355,11 @@ fn lost_site(state: &State, nodes: &[NodeId]) -> String {
 
 fn down<'a>(state: &State, ips: impl IntoIterator<Item = &'a FloatingIpName>) -> String {
     let ips: Vec<_> = ips.into_iter().map(|ip| address(state, ip)).collect();
-    format!("DOWN: {} {} not served", list(&ips), if ips.len() == 1 { "is" } else { "are" })
+    format!(
+        "DOWN: {} {} not served",
+        list(&ips),
+        if ips.len() == 1 { "is" } else { "are" }
+    )
 }
 
 fn address(state: &State, ip: &FloatingIpName) -> String {
@@ -293,7 +369,11 @@ fn address(state: &State, ip: &FloatingIpName) -> String {
 
 fn list(names: impl IntoIterator<Item = impl Display>) -> String {
     let mut names = names.into_iter();
-    let shown: Vec<_> = names.by_ref().take(ITEMS_MAX).map(|name| name.to_string()).collect();
+    let shown: Vec<_> = names
+        .by_ref()
+        .take(ITEMS_MAX)
+        .map(|name| name.to_string())
+        .collect();
     match names.count() {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),

@@ -5,8 +5,8 @@ use crate::input::{CallId, ProposalId, QuorumRoundError, RoundId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, LeaseBound, NodeId, Owner, State,
-    Timing, Token,
+    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, LeaseBound, NodeId, Owner,
+    State, Timing, Token,
 };
 
 /// Maximum number of queued renewals, far above one per address and retry. Further renewals are rejected, and
@@ -82,7 +82,13 @@ pub(crate) struct NearFailover {
 
 impl GrantOutcome {
     fn refuse(&mut self, call: CallId, renewal: &Renewal, why: RenewalRefusal) {
-        self.answers.push((call, RenewalAnswer::Refused { seq: renewal.seq, why }));
+        self.answers.push((
+            call,
+            RenewalAnswer::Refused {
+                seq: renewal.seq,
+                why,
+            },
+        ));
     }
 }
 
@@ -108,7 +114,11 @@ impl LeaseManager {
         if self.faults.has(DisabledRule::NewTermDoesNotWait) {
             return;
         }
-        let wait = if self.faults.has(DisabledRule::WaitWithoutDrift) { bound.lease } else { bound.wait };
+        let wait = if self.faults.has(DisabledRule::WaitWithoutDrift) {
+            bound.lease
+        } else {
+            bound.wait
+        };
         self.earlier_ended = self.earlier_ended.max(self.elected_at + bound.lease);
         self.earlier_fenced = self.earlier_fenced.max(self.elected_at + wait);
     }
@@ -133,9 +143,14 @@ impl LeaseManager {
             return grant_outcome;
         }
         let memory = self.addresses.entry(renewal.ip.clone()).or_default();
-        if state.owner(&renewal.ip).is_some_and(|owner| is_owner(owner, &renewal)) {
+        if state
+            .owner(&renewal.ip)
+            .is_some_and(|owner| is_owner(owner, &renewal))
+        {
             memory.pending_renewals.insert(call, now);
-            let granted = memory.grant.is_some_and(|grant| grant.token == renewal.token);
+            let granted = memory
+                .grant
+                .is_some_and(|grant| grant.token == renewal.token);
             memory.unheard_since = match (renewal.holding, granted) {
                 (true, _) => None,
                 (false, true) => memory.unheard_since.or(Some(now)),
@@ -156,7 +171,11 @@ impl LeaseManager {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
         }
-        self.round = Some(QuorumRound { id, began: now, judged: std::mem::take(&mut self.waiting) });
+        self.round = Some(QuorumRound {
+            id,
+            began: now,
+            judged: std::mem::take(&mut self.waiting),
+        });
         Some(id)
     }
 
@@ -178,7 +197,9 @@ impl LeaseManager {
             self.forget_call(&renewal.ip, call);
             match outcome {
                 Ok(()) => self.answer(now, timing, state, (call, renewal), &mut grant_outcome),
-                Err(QuorumRoundError) => grant_outcome.refuse(call, &renewal, RenewalRefusal::NoQuorum),
+                Err(QuorumRoundError) => {
+                    grant_outcome.refuse(call, &renewal, RenewalRefusal::NoQuorum)
+                }
             }
         }
         grant_outcome.start = self.start_round(now, next);
@@ -186,10 +207,17 @@ impl LeaseManager {
     }
 
     /// Abandons a round that has run for two leases. Its renewals are rejected, and their senders retry.
-    pub(crate) fn give_up_round(&mut self, now: BootTime, timing: &Timing, next: RoundId) -> GrantOutcome {
+    pub(crate) fn give_up_round(
+        &mut self,
+        now: BootTime,
+        timing: &Timing,
+        next: RoundId,
+    ) -> GrantOutcome {
         let mut grant_outcome = GrantOutcome::default();
         let overdue = |round: &mut QuorumRound| now.since(round.began) >= 2 * timing.lease;
-        let Some(lost) = self.round.take_if(overdue) else { return grant_outcome };
+        let Some(lost) = self.round.take_if(overdue) else {
+            return grant_outcome;
+        };
         for (call, renewal) in lost.judged {
             self.forget_call(&renewal.ip, call);
             grant_outcome.refuse(call, &renewal, RenewalRefusal::NoQuorum);
@@ -217,14 +245,32 @@ impl LeaseManager {
             grant_outcome.refuse(call, &renewal, why);
             return;
         }
-        let silent_for = self.last_grant(&renewal.ip, renewal.token).map(|last| now.since(last));
+        let silent_for = self
+            .last_grant(&renewal.ip, renewal.token)
+            .map(|last| now.since(last));
         self.note_grant(now, timing, &renewal);
-        grant_outcome.answers.push((call, RenewalAnswer::Granted { seq: renewal.seq, lease: timing.lease }));
+        grant_outcome.answers.push((
+            call,
+            RenewalAnswer::Granted {
+                seq: renewal.seq,
+                lease: timing.lease,
+            },
+        ));
         // After a change to a shorter lease, the owner may still renew at its former pace.
         let lease = state.lease_bound().lease.max(timing.lease);
         if let Some(silent_for) = silent_for.filter(|silent_for| *silent_for > lease / 2) {
-            let Renewal { ip, node: owner, token, .. } = renewal;
-            grant_outcome.near_failover.push(NearFailover { ip, owner, token, silent_for });
+            let Renewal {
+                ip,
+                node: owner,
+                token,
+                ..
+            } = renewal;
+            grant_outcome.near_failover.push(NearFailover {
+                ip,
+                owner,
+                token,
+                silent_for,
+            });
         }
     }
 
@@ -239,8 +285,12 @@ impl LeaseManager {
         if owner.revoked && !self.faults.has(DisabledRule::GrantAfterRevoke) {
             return Err(RenewalRefusal::Revoked);
         }
-        let Some(memory) = self.addresses.get(&renewal.ip) else { return Ok(()) };
-        if memory.released.contains_key(&(owner.token, owner.incarnation))
+        let Some(memory) = self.addresses.get(&renewal.ip) else {
+            return Ok(());
+        };
+        if memory
+            .released
+            .contains_key(&(owner.token, owner.incarnation))
             && !self.faults.has(DisabledRule::ReleasedGrantedAgain)
         {
             return Err(RenewalRefusal::Released);
@@ -256,7 +306,12 @@ impl LeaseManager {
     fn note_grant(&mut self, now: BootTime, timing: &Timing, renewal: &Renewal) {
         let (ended, fenced) = (now + timing.lease, now + wait(timing, &self.faults));
         let memory = self.addresses.entry(renewal.ip.clone()).or_default();
-        let before = memory.grant.replace(Grant { token: renewal.token, at: now, ended, fenced });
+        let before = memory.grant.replace(Grant {
+            token: renewal.token,
+            at: now,
+            ended,
+            fenced,
+        });
         if let (Some(before), Some(grant)) = (before, &mut memory.grant) {
             assert!(before.at <= grant.at, "the leader's clock never goes back");
             grant.ended = grant.ended.max(before.ended);
@@ -276,7 +331,11 @@ impl LeaseManager {
 
     /// Records that a revocation is about to be proposed. No lease is granted from now on.
     pub(crate) fn revocation_proposed(&mut self, ip: &FloatingIpName, ticket: ProposalId) {
-        self.addresses.entry(ip.clone()).or_default().proposed.insert(ticket);
+        self.addresses
+            .entry(ip.clone())
+            .or_default()
+            .proposed
+            .insert(ticket);
     }
 
     /// Records that the revocation was applied, or certainly never will be.
@@ -290,7 +349,9 @@ impl LeaseManager {
     pub(crate) fn set_owner(&mut self, ip: &FloatingIpName, token: Token) {
         if let Some(memory) = self.addresses.get_mut(ip) {
             memory.unheard_since = None;
-            memory.released.retain(|(released, _), _| *released >= token);
+            memory
+                .released
+                .retain(|(released, _), _| *released >= token);
         }
     }
 
@@ -301,7 +362,11 @@ impl LeaseManager {
 
     /// Returns the source of the release of the owner's token, if any.
     pub(crate) fn released_by(&self, ip: &FloatingIpName, owner: &Owner) -> Option<ReleaseSource> {
-        self.addresses.get(ip)?.released.get(&(owner.token, owner.incarnation)).copied()
+        self.addresses
+            .get(ip)?
+            .released
+            .get(&(owner.token, owner.incarnation))
+            .copied()
     }
 
     /// Returns the time of this term's last grant for the token.
@@ -316,13 +381,17 @@ impl LeaseManager {
             return self.elected_at;
         }
         let granted = self.addresses.get(ip).and_then(|memory| memory.grant);
-        granted.map_or(self.earlier_fenced, |grant| grant.fenced.max(self.earlier_fenced))
+        granted.map_or(self.earlier_fenced, |grant| {
+            grant.fenced.max(self.earlier_fenced)
+        })
     }
 
     /// Returns the latest [`Self::fence_at`] of any address.
     pub(crate) fn all_fenced_at(&self) -> BootTime {
         let grants = self.addresses.values().filter_map(|memory| memory.grant);
-        grants.map(|grant| grant.fenced).fold(self.earlier_fenced, BootTime::max)
+        grants
+            .map(|grant| grant.fenced)
+            .fold(self.earlier_fenced, BootTime::max)
     }
 
     /// Returns the time at which the owner counts as silent: all grants have expired by this leader's clock,
@@ -339,17 +408,27 @@ impl LeaseManager {
         if let Some(since) = memory.and_then(|memory| memory.unheard_since) {
             return since + 2 * timing.lease;
         }
-        let granted = memory.and_then(|memory| memory.grant).filter(|grant| grant.token == owner.token);
+        let granted = memory
+            .and_then(|memory| memory.grant)
+            .filter(|grant| grant.token == owner.token);
         let last_arrival = memory.and_then(|memory| memory.pending_renewals.values().max());
         let unborn = seen + timing.lease;
-        let ended = granted.map_or(self.earlier_ended, |grant| grant.ended.max(self.earlier_ended));
-        last_arrival.map_or(ended, |arrival| ended.max(*arrival + timing.lease)).max(unborn)
+        let ended = granted.map_or(self.earlier_ended, |grant| {
+            grant.ended.max(self.earlier_ended)
+        });
+        last_arrival
+            .map_or(ended, |arrival| ended.max(*arrival + timing.lease))
+            .max(unborn)
     }
 
     /// Rejects all waiting renewals, so that their senders retry at the new leader.
     pub(crate) fn end(&mut self) -> GrantOutcome {
         let mut grant_outcome = GrantOutcome::default();
-        let judged = self.round.take().map(|round| round.judged).unwrap_or_default();
+        let judged = self
+            .round
+            .take()
+            .map(|round| round.judged)
+            .unwrap_or_default();
         for (call, renewal) in judged.into_iter().chain(std::mem::take(&mut self.waiting)) {
             grant_outcome.refuse(call, &renewal, RenewalRefusal::NotLeader);
         }
@@ -358,10 +437,16 @@ impl LeaseManager {
 }
 
 fn is_owner(owner: &Owner, renewal: &Renewal) -> bool {
-    owner.node == renewal.node && owner.incarnation == renewal.incarnation && owner.token == renewal.token
+    owner.node == renewal.node
+        && owner.incarnation == renewal.incarnation
+        && owner.token == renewal.token
 }
 
 /// Returns the fencing wait `W`, or just the lease if a seeded fault disables the drift margin.
 fn wait(timing: &Timing, faults: &DisabledRules) -> Duration {
-    if faults.has(DisabledRule::WaitWithoutDrift) { timing.lease } else { timing.wait() }
+    if faults.has(DisabledRule::WaitWithoutDrift) {
+        timing.lease
+    } else {
+        timing.wait()
+    }
 }

@@ -34,7 +34,10 @@ mod tests {
         let at = |seconds: u64| WallTime(seconds * 1_000);
         state.automatic_failovers = [at(100), at(200)].into();
         let window = policy.failover_window.0;
-        assert_eq!(open_until(&state, &policy, at(300)), Some(at(100).plus(window)));
+        assert_eq!(
+            open_until(&state, &policy, at(300)),
+            Some(at(100).plus(window))
+        );
         assert_eq!(open_until(&state, &policy, at(100).plus(window)), None);
         state.automatic_failovers.clear();
         assert_eq!(open_until(&state, &policy, at(300)), None);
@@ -43,7 +46,10 @@ mod tests {
     #[test]
     fn a_wall_clock_that_goes_back_does_not_close_it() {
         let policy = PolicySpec::default();
-        let mut state = State { wall: WallTime(10_000_000), ..State::default() };
+        let mut state = State {
+            wall: WallTime(10_000_000),
+            ..State::default()
+        };
         state.automatic_failovers = [WallTime(9_000_000), WallTime(9_500_000)].into();
         assert!(open_until(&state, &policy, WallTime(0)).is_some());
         assert!(open_until(&state, &policy, WallTime(0).plus(Duration::from_secs(1))).is_some());
@@ -51,7 +57,13 @@ mod tests {
 
     #[test]
     fn a_limit_of_zero_keeps_the_breaker_open() {
-        let policy = PolicySpec { failovers_max: 0, ..PolicySpec::default() };
-        assert_eq!(open_until(&State::default(), &policy, WallTime(5)), Some(WallTime(u64::MAX)));
+        let policy = PolicySpec {
+            failovers_max: 0,
+            ..PolicySpec::default()
+        };
+        assert_eq!(
+            open_until(&State::default(), &policy, WallTime(5)),
+            Some(WallTime(u64::MAX))
+        );
     }
 }

@@ -28,7 +28,14 @@ pub(crate) fn fatal_version<'a>(
     }
     let replaced_at = made.steps.first()?.started;
     let short = ended.since(owner.since) < SHORT_RUN && replaced_at.since(before.since) < SHORT_RUN;
-    short.then(|| view.state.nodes.get(&owner.node).map(|recorded| recorded.version.as_str())).flatten()
+    short
+        .then(|| {
+            view.state
+                .nodes
+                .get(&owner.node)
+                .map(|recorded| recorded.version.as_str())
+        })
+        .flatten()
 }
 
 const fn program_ended(reason: Reason) -> bool {
@@ -56,9 +63,15 @@ pub(crate) fn waits_until(
         .last_grant(&ip.name, owner.token)
         .unwrap_or(view.leader_term.elected_at);
     let until = last_seen + VOTERS_WAIT;
-    let runs_another_version =
-        |node| view.state.nodes.get(&node).is_some_and(|recorded| recorded.version != fatal);
-    let mut missing =
-        view.spec.candidates(ip).filter(|node| node.kind.votes() && !view.contact(node.id).is_heard());
+    let runs_another_version = |node| {
+        view.state
+            .nodes
+            .get(&node)
+            .is_some_and(|recorded| recorded.version != fatal)
+    };
+    let mut missing = view
+        .spec
+        .candidates(ip)
+        .filter(|node| node.kind.votes() && !view.contact(node.id).is_heard());
     (view.now < until && missing.any(|node| runs_another_version(node.id))).then_some(until)
 }

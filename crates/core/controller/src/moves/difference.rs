@@ -17,7 +17,11 @@ const GATEWAY_DELAY: Duration = Duration::from_secs(9);
 /// Delay for a move that is only an attempt. Quiet clients show within it whether they are served.
 const ATTEMPT_DELAY: Duration = Duration::from_mins(1);
 /// Time until a node gets an address back after its first, second and later losses.
-const BACK_OFF: [Duration; 3] = [Duration::from_mins(1), Duration::from_mins(4), Duration::from_mins(10)];
+const BACK_OFF: [Duration; 3] = [
+    Duration::from_mins(1),
+    Duration::from_mins(4),
+    Duration::from_mins(10),
+];
 /// Time without a move that resets the back-off.
 const QUIET: Duration = Duration::from_hours(1);
 /// The line in a move's evidence that marks it as an attempt. Stored histories contain it, so it must stay the same.
@@ -32,30 +36,48 @@ pub(crate) struct Difference {
 
 /// Returns the faults of the owner.
 pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
-    let Some(owner) = view.owner(&ip.name).filter(|owner| !owner.revoked) else { return Vec::new() };
-    let is_held = view.observed(owner.node, &ip.name).is_some_and(|seen| seen.held == Some(owner.token));
+    let Some(owner) = view.owner(&ip.name).filter(|owner| !owner.revoked) else {
+        return Vec::new();
+    };
+    let is_held = view
+        .observed(owner.node, &ip.name)
+        .is_some_and(|seen| seen.held == Some(owner.token));
     let may_move = |finding: &Finding| {
         finding.grade <= Grade::Impaired
-            && (finding.evidence == Evidence::Site || (is_held && view.state.format >= Format::AVAILABILITY))
+            && (finding.evidence == Evidence::Site
+                || (is_held && view.state.format >= Format::AVAILABILITY))
     };
-    let differences = grade::findings(view, ip, owner.node).into_iter().filter(may_move).map(|finding| {
-        let is_better = |node: &NodeId| {
-            let found = grade::findings(view, ip, *node);
-            // A node serves all clients by the upstreams of the other site.
-            let mut found =
-                found.iter().filter(|it| it.evidence != Evidence::Site || finding.evidence == Evidence::Site);
-            found.all(|it| it.grade > finding.grade)
-                || DisabledRules::for_thread().has(DisabledRule::MovesWithoutDifference)
-        };
-        Difference { better: grade::others(view, ip, owner.node).filter(is_better).collect(), finding }
-    });
+    let differences = grade::findings(view, ip, owner.node)
+        .into_iter()
+        .filter(may_move)
+        .map(|finding| {
+            let is_better = |node: &NodeId| {
+                let found = grade::findings(view, ip, *node);
+                // A node serves all clients by the upstreams of the other site.
+                let mut found = found.iter().filter(|it| {
+                    it.evidence != Evidence::Site || finding.evidence == Evidence::Site
+                });
+                found.all(|it| it.grade > finding.grade)
+                    || DisabledRules::for_thread().has(DisabledRule::MovesWithoutDifference)
+            };
+            Difference {
+                better: grade::others(view, ip, owner.node)
+                    .filter(is_better)
+                    .collect(),
+                finding,
+            }
+        });
     differences.collect()
 }
 
 /// Returns the timers of an address after a report; `None` if its owner has no fault.
 pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceTimers> {
     let (owner, mut due) = (view.owner(&ip.name)?, BTreeMap::new());
-    for Difference { finding: Finding { evidence, .. }, better } in current(view, ip) {
+    for Difference {
+        finding: Finding { evidence, .. },
+        better,
+    } in current(view, ip)
+    {
         let delay = delay(view, ip, evidence);
         for node in grade::others(view, ip, owner.node) {
             let at = match running(view, ip).and_then(|timers| timers.due.get(&(evidence, node))) {
@@ -67,12 +89,18 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
             due.insert((evidence, node), better.contains(&node).then_some(at));
         }
     }
-    (!due.is_empty()).then_some(DifferenceTimers { token: owner.token, due })
+    (!due.is_empty()).then_some(DifferenceTimers {
+        token: owner.token,
+        due,
+    })
 }
 
 fn running<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Option<&'a DifferenceTimers> {
     let token = view.owner(&ip.name)?.token;
-    view.leader_term.differences.get(&ip.name).filter(|timers| timers.token == token)
+    view.leader_term
+        .differences
+        .get(&ip.name)
+        .filter(|timers| timers.token == token)
 }
 
 /// Returns the time for which a difference must last.
@@ -104,7 +132,11 @@ pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
     let reported_at = |node| view.leader_term.report(node).map(|(at, _)| at);
     let lasting = current(view, ip).into_iter().filter_map(|mut found| {
         found.better.retain(|node| {
-            let due = timers.due.get(&(found.finding.evidence, *node)).copied().flatten();
+            let due = timers
+                .due
+                .get(&(found.finding.evidence, *node))
+                .copied()
+                .flatten();
             due.is_some() && reported_at(*node).min(reported_at(owner.node)) >= due
         });
         (!found.better.is_empty()).then_some(found)
@@ -114,45 +146,72 @@ pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
 
 /// Whether a difference is being timed. A new leader would restart its timer.
 pub(crate) fn is_timing(view: &View<'_>) -> bool {
-    let mut ends = view.leader_term.differences.values().flat_map(|timers| timers.due.values().flatten());
+    let mut ends = view
+        .leader_term
+        .differences
+        .values()
+        .flat_map(|timers| timers.due.values().flatten());
     ends.any(|end| view.now < *end + view.timing.lease)
 }
 
 impl Difference {
     /// Returns the time since the leader first saw that this candidate is better.
-    pub(crate) fn lasted(&self, view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Duration> {
+    pub(crate) fn lasted(
+        &self,
+        view: &View<'_>,
+        ip: &FloatingIpSpec,
+        node: NodeId,
+    ) -> Option<Duration> {
         let due = (*running(view, ip)?.due.get(&(self.finding.evidence, node))?)?;
         Some(delay(view, ip, self.finding.evidence) + view.now.since(due))
     }
 
     /// Returns the time until which the back-off excludes every better candidate.
     pub(crate) fn waits_until(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
-        self.better.iter().map(|node| self.back_off(view, ip, *node)).min()?
+        self.better
+            .iter()
+            .map(|node| self.back_off(view, ip, *node))
+            .min()?
     }
 
     /// Returns the end of a candidate's back-off, if it is still to come. The history of moves outlives a leader.
-    pub(crate) fn back_off(&self, view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<WallTime> {
+    pub(crate) fn back_off(
+        &self,
+        view: &View<'_>,
+        ip: &FloatingIpSpec,
+        node: NodeId,
+    ) -> Option<WallTime> {
         let evidence = self.finding.evidence;
         if evidence == Evidence::Path(PathFault::NoCarrier)
             || DisabledRules::for_thread().has(DisabledRule::BackOffIgnored)
         {
             return None;
         }
-        let moves = view.state.history.iter().rev().filter(|made| made.ip == ip.name && made.token.is_some());
-        let moves = moves.filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy));
+        let moves = view
+            .state
+            .history
+            .iter()
+            .rev()
+            .filter(|made| made.ip == ip.name && made.token.is_some());
+        let moves =
+            moves.filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy));
         let mut later = view.wall();
         let recent: Vec<_> = moves
             .filter_map(|made| Some((made.from.as_ref()?.node, made.ended?.0, made)))
             .take_while(|(_, at, _)| std::mem::replace(&mut later, *at).since(*at) < QUIET)
             .collect();
         let losses = || recent.iter().filter(|(from, ..)| *from == node);
-        let own =
-            losses().next().map(|(_, at, _)| at.plus(BACK_OFF[losses().count().min(BACK_OFF.len()) - 1]));
+        let own = losses()
+            .next()
+            .map(|(_, at, _)| at.plus(BACK_OFF[losses().count().min(BACK_OFF.len()) - 1]));
         // Failing probes get one attempt if it costs calls to a provider, or connections that work.
         let is_costly = evidence.is_from_observers()
-            && (ip.provider.is_routed() || Outside::of(view, ip).has_traffic_despite(&self.finding));
-        let attempt =
-            recent.iter().find(|(.., made)| is_costly && made.evidence.iter().any(|line| line == ATTEMPT));
-        own.max(attempt.map(|(_, at, _)| at.plus(QUIET))).filter(|until| view.wall() < *until)
+            && (ip.provider.is_routed()
+                || Outside::of(view, ip).has_traffic_despite(&self.finding));
+        let attempt = recent
+            .iter()
+            .find(|(.., made)| is_costly && made.evidence.iter().any(|line| line == ATTEMPT));
+        own.max(attempt.map(|(_, at, _)| at.plus(QUIET)))
+            .filter(|until| view.wall() < *until)
     }
 }

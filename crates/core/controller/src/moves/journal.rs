@@ -10,8 +10,8 @@ use crate::evidence::view::View;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, Command, Fence, FloatingIpName, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner,
-    Reason, SafetyRule, Step, StepResult,
+    BootTime, Command, Fence, FloatingIpName, Incarnation, NodeId, Operation, OperationKind,
+    Outcome, Owner, Reason, SafetyRule, Step, StepResult,
 };
 
 /// What a step waits for after an election.
@@ -20,7 +20,11 @@ const FIRST_REPORTS: &str = "the nodes to report to the new leader";
 /// Timeout for the target to report that it holds the address. The move then continues anyway.
 pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
     let held = (2 * view.timing.lease).max(Duration::from_secs(2));
-    if routed { held.max(provider_calls::move_limit(view)) } else { held }
+    if routed {
+        held.max(provider_calls::move_limit(view))
+    } else {
+        held
+    }
 }
 
 /// Timeout for the announcements to settle. The move then continues anyway.
@@ -30,8 +34,16 @@ pub(crate) fn announce_limit(view: &View<'_>) -> Duration {
 
 /// Returns the next action for a running operation.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, operation: &Operation) -> NextAction {
-    let journal = Journal { view, ip, operation };
-    if operation.token.is_some() { journal.after_assignment() } else { journal.before_assignment() }
+    let journal = Journal {
+        view,
+        ip,
+        operation,
+    };
+    if operation.token.is_some() {
+        journal.after_assignment()
+    } else {
+        journal.before_assignment()
+    }
 }
 
 struct Journal<'a> {
@@ -44,7 +56,9 @@ impl Journal<'_> {
     fn before_assignment(&self) -> NextAction {
         let target = match self.target_fit() {
             // The target's grade and its replacement both depend on the other candidates.
-            Fitness::Gone(_) if let Some(until) = self.view.awaits(self.view.spec.candidates(self.ip)) => {
+            Fitness::Gone(_)
+                if let Some(until) = self.view.awaits(self.view.spec.candidates(self.ip)) =>
+            {
                 Fitness::Unknown { until }
             }
             fitness => fitness,
@@ -64,22 +78,34 @@ impl Journal<'_> {
 
     fn after_assignment(&self) -> NextAction {
         if let Some(why) = self.new_owner_gone() {
-            let finish = self.operation.current().map(|step| self.finish(step, StepResult::TimedOut, &why));
+            let finish = self
+                .operation
+                .current()
+                .map(|step| self.finish(step, StepResult::TimedOut, &why));
             return NextAction::propose(
-                finish.into_iter().chain([self.close(Outcome::Unverified)]).collect::<Vec<_>>(),
+                finish
+                    .into_iter()
+                    .chain([self.close(Outcome::Unverified)])
+                    .collect::<Vec<_>>(),
             );
         }
         match self.operation.current() {
             Some(Step::Observe) => self.observe(),
             Some(Step::Announce) => self.announce(),
             Some(Step::Verify) => self.verify(),
-            Some(step) => {
-                NextAction::propose([self.finish(step, StepResult::Skipped, "not part of this move")])
-            }
+            Some(step) => NextAction::propose([self.finish(
+                step,
+                StepResult::Skipped,
+                "not part of this move",
+            )]),
             None if self.operation.step(Step::Announce).is_none() => {
                 NextAction::propose([self.start(Step::Announce)])
             }
-            None => match self.operation.step(Step::Verify).and_then(|verify| verify.finished) {
+            None => match self
+                .operation
+                .step(Step::Verify)
+                .and_then(|verify| verify.finished)
+            {
                 None => NextAction::propose([self.start(Step::Verify)]),
                 Some((_, StepResult::Done)) => NextAction::propose([self.close(Outcome::Verified)]),
                 Some(_) => NextAction::propose([self.close(Outcome::Unverified)]),
@@ -90,7 +116,10 @@ impl Journal<'_> {
     /// Drain step of a planned move: the old owner finishes its running requests under its lease.
     fn drain(&self, target: &Fitness) -> NextAction {
         let begin_fence = |result, detail: &str| {
-            NextAction::propose([self.finish(Step::Drain, result, detail), self.start(Step::Fence)])
+            NextAction::propose([
+                self.finish(Step::Drain, result, detail),
+                self.start(Step::Fence),
+            ])
         };
         let Some(from) = &self.operation.from else {
             return begin_fence(StepResult::Skipped, "there was no owner");
@@ -111,10 +140,16 @@ impl Journal<'_> {
         }
         let limit = self.since() + self.view.spec.policy.drain_timeout.0;
         if self.view.now >= limit {
-            return begin_fence(StepResult::TimedOut, "something was still running at the old owner");
+            return begin_fence(
+                StepResult::TimedOut,
+                "something was still running at the old owner",
+            );
         }
         let owner = self.view.name(from.node);
-        NextAction::wait(Some(limit.min(silent_at)), format!("{owner} to finish its running requests"))
+        NextAction::wait(
+            Some(limit.min(silent_at)),
+            format!("{owner} to finish its running requests"),
+        )
     }
 
     fn fence(&self, target: &Fitness) -> NextAction {
@@ -122,8 +157,12 @@ impl Journal<'_> {
             Ok(fenced) => fenced,
             Err((at, waiting_for)) => return NextAction::wait(Some(at), waiting_for),
         };
-        let complete =
-            Command::CompleteFence { ip: self.ip.name.clone(), operation: self.operation.id, fence, detail };
+        let complete = Command::CompleteFence {
+            ip: self.ip.name.clone(),
+            operation: self.operation.id,
+            fence,
+            detail,
+        };
         match target {
             Fitness::Fit => NextAction::propose([complete, self.assign_command()]),
             Fitness::Unknown { .. } | Fitness::Gone(_) => NextAction::propose([complete]),
@@ -134,12 +173,17 @@ impl Journal<'_> {
         match target {
             Fitness::Fit => NextAction::propose([self.assign_command()]),
             Fitness::Unknown { until } => NextAction::wait(Some(*until), FIRST_REPORTS),
-            Fitness::Gone(why) => NextAction::wait(None, format!("a node that can take the address ({why})")),
+            Fitness::Gone(why) => {
+                NextAction::wait(None, format!("a node that can take the address ({why})"))
+            }
         }
     }
 
     fn observe(&self) -> NextAction {
-        let held = self.view.observed(self.operation.target, &self.ip.name).and_then(|view| view.held);
+        let held = self
+            .view
+            .observed(self.operation.target, &self.ip.name)
+            .and_then(|view| view.held);
         let target = self.view.name(self.operation.target);
         let routed = self.ip.provider.needs_calls();
         let limit = observe_limit(self.view, routed);
@@ -148,26 +192,39 @@ impl Journal<'_> {
                 Err(format!("{target} to hold the address"))
             } else if !routed {
                 Ok(format!("{target} is seen to hold the address"))
-            } else if provider_calls::route(self.view, &self.ip.name) == Route::To(self.operation.target) {
-                Ok(format!("{target} is seen to hold the address, and the provider to route it there"))
+            } else if provider_calls::route(self.view, &self.ip.name)
+                == Route::To(self.operation.target)
+            {
+                Ok(format!(
+                    "{target} is seen to hold the address, and the provider to route it there"
+                ))
             } else {
-                let why = provider_calls::no_caller_reason(self.view, self.ip).map(|why| format!(" ({why})"));
-                Err(format!("the provider to route the address to {target}{}", why.unwrap_or_default()))
+                let why = provider_calls::no_caller_reason(self.view, self.ip)
+                    .map(|why| format!(" ({why})"));
+                Err(format!(
+                    "the provider to route the address to {target}{}",
+                    why.unwrap_or_default()
+                ))
             }
         })
     }
 
     fn announce(&self) -> NextAction {
-        self.settle(Step::Announce, Some(Step::Verify), announce_limit(self.view), || {
-            match misannounced(self.view).first() {
+        self.settle(
+            Step::Announce,
+            Some(Step::Verify),
+            announce_limit(self.view),
+            || match misannounced(self.view).first() {
                 None if !self.view.spec.media.enabled => Ok(String::new()),
                 None if self.view.awaits(self.view.serving_nodes()).is_some() => {
                     Err(FIRST_REPORTS.to_owned())
                 }
-                None => Ok("every meeting instance that is read back announces what it should".to_owned()),
+                None => Ok(
+                    "every meeting instance that is read back announces what it should".to_owned(),
+                ),
                 Some(line) => Err(line.clone()),
-            }
-        })
+            },
+        )
     }
 
     /// Verify step: waits until the farthest observer sees the new token, and reaches every port.
@@ -202,9 +259,10 @@ impl Journal<'_> {
         let limit = self.since() + limit;
         let (result, detail) = match seen() {
             Ok(detail) => (StepResult::Done, detail),
-            Err(missing) if self.view.now >= limit => {
-                (StepResult::TimedOut, format!("waited in vain for {missing}"))
-            }
+            Err(missing) if self.view.now >= limit => (
+                StepResult::TimedOut,
+                format!("waited in vain for {missing}"),
+            ),
             Err(missing) => return NextAction::wait(Some(limit), missing),
         };
         let after = match (then, result) {
@@ -220,11 +278,19 @@ impl Journal<'_> {
         let Some(node) = self.view.node(self.operation.target) else {
             return Fitness::Gone("the target is not in the specification any more".to_owned());
         };
-        let recorded = self.view.state.nodes.get(&node.id).map(|recorded| recorded.incarnation);
+        let recorded = self
+            .view
+            .state
+            .nodes
+            .get(&node.id)
+            .map(|recorded| recorded.incarnation);
         if recorded != Some(self.operation.target_incarnation) {
             return Fitness::Gone(format!("{} has restarted", node.name));
         }
-        let ended = self.view.leader_term.has_ended(node.id, self.operation.target_incarnation);
+        let ended = self
+            .view
+            .leader_term
+            .has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);
         // Abandon an unready target if the owner still serves, or if another candidate is ready.
         // A move for a fault has compared the grades, and its former owner looks better as soon as it is fenced.
@@ -232,17 +298,27 @@ impl Journal<'_> {
         // The probes that failed during a reload are no evidence about the successor.
         let is_successor = self.ip.provider.is_routed()
             && self.operation.reason == Reason::OwnerStopped
-            && self.operation.from.as_ref().is_some_and(|from| from.node == node.id);
+            && self
+                .operation
+                .from
+                .as_ref()
+                .is_some_and(|from| from.node == node.id);
         let unready = if is_for_fault || is_successor {
             rules::unprepared(self.view, node)
         } else {
             rules::unready(self.view, self.ip, node)
         };
-        let unready = unready
-            .filter(|_| draining || self.other_target(OldSite::Left).is_some_and(|(_, _, ready)| ready));
+        let unready = unready.filter(|_| {
+            draining
+                || self
+                    .other_target(OldSite::Left)
+                    .is_some_and(|(_, _, ready)| ready)
+        });
         match rules::absent(self.view, node).or(unready) {
             None => Fitness::Fit,
-            Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => Fitness::Fit,
+            Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => {
+                Fitness::Fit
+            }
             Some(why) => Fitness::Gone(why),
         }
     }
@@ -261,7 +337,8 @@ impl Journal<'_> {
         }
         // The address is unserved and no other site has a candidate. The old site may have recovered, and
         // trying it costs no service.
-        let (target, target_incarnation, _) = other.or_else(|| self.other_target(OldSite::Allowed))?;
+        let (target, target_incarnation, _) =
+            other.or_else(|| self.other_target(OldSite::Allowed))?;
         Some(Command::Retarget {
             ip: self.ip.name.clone(),
             operation: self.operation.id,
@@ -273,7 +350,9 @@ impl Journal<'_> {
 
     /// Whether the old owner could continue if the move were aborted.
     fn owner_is_healthy(&self) -> bool {
-        let Some(from) = &self.operation.from else { return false };
+        let Some(from) = &self.operation.from else {
+            return false;
+        };
         self.operation.fence.is_none() && placement::owner_gone(self.view, self.ip, from).is_err()
     }
 
@@ -290,11 +369,17 @@ impl Journal<'_> {
             last: old.map(|old| old.node),
             ..Preference::default()
         };
-        let urgency = MoveUrgency { automatic: false, unserved: true, reason: self.operation.reason };
-        let fit = placement::ranked(view, self.ip, preference).into_iter().filter(|node| {
-            let wrong_site = leaves && Some(&node.site) == old_site;
-            rules::absent(view, node).is_none() && !wrong_site
-        });
+        let urgency = MoveUrgency {
+            automatic: false,
+            unserved: true,
+            reason: self.operation.reason,
+        };
+        let fit = placement::ranked(view, self.ip, preference)
+            .into_iter()
+            .filter(|node| {
+                let wrong_site = leaves && Some(&node.site) == old_site;
+                rules::absent(view, node).is_none() && !wrong_site
+            });
         let candidates = fit.filter_map(|node| {
             placement::candidate(
                 view,
@@ -306,10 +391,16 @@ impl Journal<'_> {
             )
         });
         let target = (self.operation.target, self.operation.target_incarnation);
-        let others = candidates.filter(|candidate| (candidate.node, candidate.incarnation) != target);
+        let others =
+            candidates.filter(|candidate| (candidate.node, candidate.incarnation) != target);
         let candidates: Vec<_> = others.collect();
-        let best = candidates.iter().find(|candidate| candidate.passes()).or_else(|| candidates.first())?;
-        let ready = view.node(best.node).is_some_and(|node| rules::unready(view, self.ip, node).is_none());
+        let best = candidates
+            .iter()
+            .find(|candidate| candidate.passes())
+            .or_else(|| candidates.first())?;
+        let ready = view
+            .node(best.node)
+            .is_some_and(|node| rules::unready(view, self.ip, node).is_none());
         Some((best.node, best.incarnation, ready))
     }
 
@@ -325,19 +416,32 @@ impl Journal<'_> {
 
     /// Returns the time at which this leader first saw the current step.
     fn since(&self) -> BootTime {
-        self.view.leader_term.step_since(&self.ip.name).unwrap_or(self.view.now)
+        self.view
+            .leader_term
+            .step_since(&self.ip.name)
+            .unwrap_or(self.view.now)
     }
 
     fn start(&self, step: Step) -> Command {
-        Command::StartStep { ip: self.ip.name.clone(), operation: self.operation.id, step }
+        Command::StartStep {
+            ip: self.ip.name.clone(),
+            operation: self.operation.id,
+            step,
+        }
     }
 
     fn assign_command(&self) -> Command {
-        Command::Assign { ip: self.ip.name.clone(), operation: self.operation.id }
+        Command::Assign {
+            ip: self.ip.name.clone(),
+            operation: self.operation.id,
+        }
     }
 
     fn finish(&self, step: Step, result: StepResult, detail: &str) -> Command {
-        assert!(!matches!(step, Step::Fence | Step::Move), "{step} ends by a command of its own");
+        assert!(
+            !matches!(step, Step::Fence | Step::Move),
+            "{step} ends by a command of its own"
+        );
         Command::FinishStep {
             ip: self.ip.name.clone(),
             operation: self.operation.id,
@@ -348,7 +452,11 @@ impl Journal<'_> {
     }
 
     fn close(&self, outcome: Outcome) -> Command {
-        Command::CloseOperation { ip: self.ip.name.clone(), operation: self.operation.id, outcome }
+        Command::CloseOperation {
+            ip: self.ip.name.clone(),
+            operation: self.operation.id,
+            outcome,
+        }
     }
 }
 
@@ -383,26 +491,49 @@ pub(crate) fn fenced(
     };
     let lease_manager = &view.leader_term.lease_manager;
     if lease_manager.is_released(ip, from) {
-        return Ok((Fence::Released, format!("token {} was released", from.token)));
+        return Ok((
+            Fence::Released,
+            format!("token {} was released", from.token),
+        ));
     }
     if view.leader_term.attested.get(ip) == Some(&operation.id) {
-        return Ok((Fence::Attested, format!("{} attested that the machine is off", operation.by)));
+        return Ok((
+            Fence::Attested,
+            format!("{} attested that the machine is off", operation.by),
+        ));
     }
     let at = lease_manager.fence_at(ip);
     if view.now < at {
-        let what = format!("{} to release token {}, or its lease to end", view.name(from.node), from.token);
+        let what = format!(
+            "{} to release token {}, or its lease to end",
+            view.name(from.node),
+            from.token
+        );
         return Err((at, what));
     }
     if !view.leader_term.caught_up {
         // An entry that is not applied yet may have allowed a longer lease.
-        return Err((at, "this leader to apply the entries committed before its election".to_owned()));
+        return Err((
+            at,
+            "this leader to apply the entries committed before its election".to_owned(),
+        ));
     }
-    Ok((Fence::LeaseEnded, format!("every lease of token {} has ended", from.token)))
+    Ok((
+        Fence::LeaseEnded,
+        format!("every lease of token {} has ended", from.token),
+    ))
 }
 
 /// Whether a command revokes the owner's right to renew.
 pub(crate) fn revokes(command: &Command) -> bool {
-    matches!(command, Command::BeginOperation { .. } | Command::StartStep { step: Step::Fence, .. })
+    matches!(
+        command,
+        Command::BeginOperation { .. }
+            | Command::StartStep {
+                step: Step::Fence,
+                ..
+            }
+    )
 }
 
 /// Returns one line for each instance that announces the wrong address.
@@ -412,8 +543,12 @@ pub(crate) fn misannounced(view: &View<'_>) -> Vec<String> {
     let mut listed = std::collections::BTreeSet::new();
     let wrong = announced.filter_map(|seen| {
         let expected = view.index.expected_announcement(&seen.upstream)?;
-        (expected != seen.address && listed.insert(&seen.upstream))
-            .then(|| format!("{} to announce {expected} (it announces {})", seen.upstream, seen.address))
+        (expected != seen.address && listed.insert(&seen.upstream)).then(|| {
+            format!(
+                "{} to announce {expected} (it announces {})",
+                seen.upstream, seen.address
+            )
+        })
     });
     wrong.collect()
 }

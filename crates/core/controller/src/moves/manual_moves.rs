@@ -7,7 +7,9 @@ use crate::evidence::view::View;
 use crate::operator::OperatorRefusal;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget, OperationKind, Owner, Reason, SafetyRule};
+use twinsite_model::{
+    Command, MoveKind, MoveRequest, MoveTarget, OperationKind, Owner, Reason, SafetyRule,
+};
 
 /// Result of the target selection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +27,9 @@ pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, O
     if let Some(refusal) = choice.refusal {
         return Err(refusal);
     }
-    let target = choice.target.ok_or(OperatorRefusal::NoCandidate(Vec::new()))?;
+    let target = choice
+        .target
+        .ok_or(OperatorRefusal::NoCandidate(Vec::new()))?;
     Ok(Command::BeginOperation {
         ip: ip.name.clone(),
         kind: choice.kind,
@@ -48,7 +52,10 @@ pub(crate) const fn reason(request: &MoveRequest) -> Reason {
 }
 
 /// Returns the requested address, unless a move of it is running or proposed.
-fn idle_address<'a>(view: &View<'a>, request: &MoveRequest) -> Result<&'a FloatingIpSpec, OperatorRefusal> {
+fn idle_address<'a>(
+    view: &View<'a>,
+    request: &MoveRequest,
+) -> Result<&'a FloatingIpSpec, OperatorRefusal> {
     let ip = view.ip(&request.ip);
     let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
     if let Some(running) = view.operation(&ip.name) {
@@ -81,12 +88,24 @@ pub(crate) fn choose(
         MoveKind::Failover => OperationKind::Failover,
         MoveKind::Forced { .. } => OperationKind::Forced,
     };
-    let mut choice = Choice { kind, target: None, refusal: forbidden(view, owner, request.kind) };
-    let urgency = MoveUrgency { automatic: false, unserved: gone, reason: Reason::Operator };
+    let mut choice = Choice {
+        kind,
+        target: None,
+        refusal: forbidden(view, owner, request.kind),
+    };
+    let urgency = MoveUrgency {
+        automatic: false,
+        unserved: gone,
+        reason: Reason::Operator,
+    };
     let mut unfit = Vec::new();
     for node in wanted {
         let ready = request.overrides.contains(&SafetyRule::TargetReady);
-        let obstacle = if gone { rules::absent(view, node) } else { rules::unfit(view, ip, node) };
+        let obstacle = if gone {
+            rules::absent(view, node)
+        } else {
+            rules::unfit(view, ip, node)
+        };
         if let Some(why) = obstacle.filter(|_| !ready) {
             unfit.push(why);
             continue;
@@ -103,9 +122,12 @@ pub(crate) fn choose(
         choice.target.get_or_insert(candidate);
     }
     if unfit.is_empty() && choice.target.is_none() {
-        let holder = owner
-            .map_or_else(String::new, |owner| format!("{} owns it already, and ", view.name(owner.node)));
-        unfit.push(format!("{holder}no other node may own it there; name another site with `--to`"));
+        let holder = owner.map_or_else(String::new, |owner| {
+            format!("{} owns it already, and ", view.name(owner.node))
+        });
+        unfit.push(format!(
+            "{holder}no other node may own it there; name another site with `--to`"
+        ));
     }
     choice.refusal = choice.refusal.or_else(|| {
         Some(match &choice.target {
@@ -128,7 +150,14 @@ fn matching_nodes<'a>(
     }
     let sites = view.spec.owner_sites(ip);
     let owner = owner.map(|owner| owner.node);
-    let ranked = placement::ranked(view, ip, Preference { last: owner, ..Preference::default() });
+    let ranked = placement::ranked(
+        view,
+        ip,
+        Preference {
+            last: owner,
+            ..Preference::default()
+        },
+    );
     let others = ranked.into_iter().filter(|node| Some(node.id) != owner);
     match &request.to {
         MoveTarget::Node(id) => {
@@ -163,7 +192,9 @@ fn forbidden(view: &View<'_>, owner: Option<&Owner>, kind: MoveKind) -> Option<O
         MoveKind::Forced { .. } if owner.token.generation >= view.state.generation => {
             Some(OperatorRefusal::NotRecovered)
         }
-        MoveKind::Forced { attested: true } if heard => Some(OperatorRefusal::AttestedNodeHeard(owner.node)),
+        MoveKind::Forced { attested: true } if heard => {
+            Some(OperatorRefusal::AttestedNodeHeard(owner.node))
+        }
         MoveKind::Failover | MoveKind::Forced { .. } => None,
     }
 }

@@ -15,10 +15,18 @@ pub(crate) struct NextAction {
 
 impl NextAction {
     pub(crate) fn propose(commands: impl Into<Vec<Command>>) -> Self {
-        Self { commands: commands.into(), wake: None, waiting_for: "the log".to_owned() }
+        Self {
+            commands: commands.into(),
+            wake: None,
+            waiting_for: "the log".to_owned(),
+        }
     }
 
     pub(crate) fn wait(wake: Option<BootTime>, waiting_for: impl Into<String>) -> Self {
-        Self { commands: Vec::new(), wake, waiting_for: waiting_for.into() }
+        Self {
+            commands: Vec::new(),
+            wake,
+            waiting_for: waiting_for.into(),
+        }
     }
 }

@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Format, Incarnation, NodeId, OperationKind,
-    Owner, Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
+    BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Format, Incarnation, NodeId,
+    OperationKind, Owner, Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
 };
 
 /// Time for which non-urgent moves are suppressed after an operator aborted a move.
@@ -37,17 +37,31 @@ pub(crate) struct Cause {
 impl Cause {
     /// A reason to move an unserved address.
     fn unserved(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], unserved: true, difference: None }
+        Self {
+            reason,
+            evidence: vec![line],
+            unserved: true,
+            difference: None,
+        }
     }
 
     /// A reason to move an address from an owner that serves.
     fn served(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], unserved: false, difference: None }
+        Self {
+            reason,
+            evidence: vec![line],
+            unserved: false,
+            difference: None,
+        }
     }
 
     /// Whether the address, or one of its ports, serves no client.
     fn is_outage(&self) -> bool {
-        self.unserved || self.difference.as_ref().is_some_and(|found| found.finding.impact < Impact::Lossy)
+        self.unserved
+            || self
+                .difference
+                .as_ref()
+                .is_some_and(|found| found.finding.impact < Impact::Lossy)
     }
 }
 
@@ -115,7 +129,10 @@ pub(crate) struct Preference<'a> {
 
 /// The rank of a candidate. The fields are compared in this order, and the lowest rank is the best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::struct_excessive_bools, reason = "each one is an independent criterion")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each one is an independent criterion"
+)]
 struct Rank {
     /// The grade of a fault that another candidate does not share.
     drawback: Option<Reverse<Grade>>,
@@ -144,8 +161,8 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         Err(wake) => return PlacementDecision::Stay(wake),
     };
     // A candidate that is silent while a whole process starts is probably down.
-    let is_replaced =
-        cause.reason == Reason::OwnerStopped && owner.is_some_and(|owner| has_successor(view, owner));
+    let is_replaced = cause.reason == Reason::OwnerStopped
+        && owner.is_some_and(|owner| has_successor(view, owner));
     if !is_replaced && let Some(until) = view.awaits(view.spec.candidates(ip)) {
         return PlacementDecision::Listen(until);
     }
@@ -174,15 +191,26 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         Ok(target) if let Some(until) = retry_at(view, owner, &cause, target.node) => {
             PlacementDecision::Listen(until)
         }
-        Ok(target) if awaits_probes(view, ip, &target) => PlacementDecision::Listen(view.ready_at()),
+        Ok(target) if awaits_probes(view, ip, &target) => {
+            PlacementDecision::Listen(view.ready_at())
+        }
         Ok(target) => PlacementDecision::Move(Box::new(ProposedMove { cause, target })),
-        Err((rules, unfit)) => PlacementDecision::Blocked(Box::new(BlockedMove { cause, rules, unfit })),
+        Err((rules, unfit)) => PlacementDecision::Blocked(Box::new(BlockedMove {
+            cause,
+            rules,
+            unfit,
+        })),
     }
 }
 
 /// Returns the time before which a process gets no further token, because it has given up its last one immediately.
 /// It does so while it starts a driver or stops, and would otherwise get hundreds in a second.
-fn retry_at(view: &View<'_>, owner: Option<&Owner>, cause: &Cause, target: NodeId) -> Option<BootTime> {
+fn retry_at(
+    view: &View<'_>,
+    owner: Option<&Owner>,
+    cause: &Cause,
+    target: NodeId,
+) -> Option<BootTime> {
     let owner = owner.filter(|owner| {
         owner.node == target && cause.reason == Reason::OwnerStopped && !has_successor(view, owner)
     })?;
@@ -194,11 +222,15 @@ fn retry_at(view: &View<'_>, owner: Option<&Owner>, cause: &Cause, target: NodeI
 ///
 /// The first placement waits for all of them. Otherwise the fastest node would get the address, and not the preferred site.
 fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
-    let is_starting =
-        |node: &NodeSpec| view.contact(node.id).heard().is_some_and(|report| report.not_ready.is_some());
+    let is_starting = |node: &NodeSpec| {
+        view.contact(node.id)
+            .heard()
+            .is_some_and(|report| report.not_ready.is_some())
+    };
     let is_unready = |node: &NodeSpec| {
         is_starting(node)
-            || grade::drawback(view, ip, node.id).is_some_and(|found| found.evidence == Evidence::Upstreams)
+            || grade::drawback(view, ip, node.id)
+                .is_some_and(|found| found.evidence == Evidence::Upstreams)
     };
     let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
     let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
@@ -208,7 +240,12 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
 
 /// Delays the move of a routed address after a crash, to wait for the node's restart. The new incarnation
 /// needs no provider call, which takes longer than a restart. Returns the end of the wait as the error.
-fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause) -> Result<Cause, BootTime> {
+fn after_crash(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    owner: &Owner,
+    cause: Cause,
+) -> Result<Cause, BootTime> {
     if !ip.provider.is_routed() || cause.reason != Reason::OwnerReleased {
         return Ok(cause);
     }
@@ -216,13 +253,22 @@ fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause
         let line = format!("{} runs again after a crash", view.name(owner.node));
         return Ok(Cause::unserved(Reason::OwnerRestarted, line));
     }
-    let until = view.leader_term.lease_manager.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
-    until.filter(|until| view.now < *until).map_or(Ok(cause), Err)
+    let until = view
+        .leader_term
+        .lease_manager
+        .last_grant(&ip.name, owner.token)
+        .map(|seen| seen + RESTART);
+    until
+        .filter(|until| view.now < *until)
+        .map_or(Ok(cause), Err)
 }
 
 /// Whether the owner's node runs as a later incarnation.
 fn has_successor(view: &View<'_>, owner: &Owner) -> bool {
-    view.state.nodes.get(&owner.node).is_some_and(|recorded| recorded.incarnation > owner.incarnation)
+    view.state
+        .nodes
+        .get(&owner.node)
+        .is_some_and(|recorded| recorded.incarnation > owner.incarnation)
 }
 
 /// Returns the time until which a routed address waits for the successor of its reloading owner, if that is still to come.
@@ -230,20 +276,30 @@ fn has_successor(view: &View<'_>, owner: &Owner) -> bool {
 fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<BootTime> {
     let (term, leases) = (view.leader_term, &view.leader_term.lease_manager);
     let is_reloading = leases.released_by(&ip.name, owner) == Some(ReleaseSource::ReloadingHolder);
-    let until =
-        leases.last_grant(&ip.name, owner.token).unwrap_or(term.elected_at) + view.timing.lease + RESTART;
+    let until = leases
+        .last_grant(&ip.name, owner.token)
+        .unwrap_or(term.elected_at)
+        + view.timing.lease
+        + RESTART;
     (is_reloading && view.now < until).then_some(until)
 }
 
 /// Returns the reason to move the address. Otherwise returns the time at which one may arise without new input.
-fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<Cause, Option<BootTime>> {
+fn cause(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    owner: Option<&Owner>,
+) -> Result<Cause, Option<BootTime>> {
     let Some(owner) = owner else {
         let reason = if view.state.generation.0 > 1 && view.state.history.is_empty() {
             Reason::Recovery
         } else {
             Reason::NoOwner
         };
-        return Ok(Cause::unserved(reason, "nobody owns the address".to_owned()));
+        return Ok(Cause::unserved(
+            reason,
+            "nobody owns the address".to_owned(),
+        ));
     };
     let silent_at = match owner_gone(view, ip, owner) {
         Ok(cause) => return Ok(cause),
@@ -256,13 +312,20 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
     if let Some(cause) = cause {
         return Ok(cause);
     }
-    let attached_by =
-        view.leader_term.unattached.get(&ip.name).map(|(_, since)| *since + unattached_limit(view));
+    let attached_by = view
+        .leader_term
+        .unattached
+        .get(&ip.name)
+        .map(|(_, since)| *since + unattached_limit(view));
     Err([Some(silent_at), attached_by].into_iter().flatten().min())
 }
 
 /// Returns the reason why the owner can no longer serve, or else the time at which it will count as silent.
-pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Result<Cause, BootTime> {
+pub(crate) fn owner_gone(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    owner: &Owner,
+) -> Result<Cause, BootTime> {
     let name = view.name(owner.node);
     match view.leader_term.lease_manager.released_by(&ip.name, owner) {
         Some(ReleaseSource::Holder) => {
@@ -276,17 +339,25 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
             ));
         }
         Some(ReleaseSource::Guardian) => {
-            let line = format!("the guardian of {name} saw the holder of token {} end", owner.token);
+            let line = format!(
+                "the guardian of {name} saw the holder of token {} end",
+                owner.token
+            );
             return Ok(Cause::unserved(Reason::OwnerReleased, line));
         }
         None => {}
     }
     if has_successor(view, owner) {
-        return Ok(Cause::unserved(Reason::OwnerRestarted, format!("{name} runs as a later incarnation")));
+        return Ok(Cause::unserved(
+            Reason::OwnerRestarted,
+            format!("{name} runs as a later incarnation"),
+        ));
     }
     let silent_at = view.silent_at(&ip.name, owner);
     if view.now >= silent_at {
-        let line = format!("no grant to {name} can be valid any more: it is silent, or receives no messages");
+        let line = format!(
+            "no grant to {name} can be valid any more: it is silent, or receives no messages"
+        );
         return Ok(Cause::unserved(Reason::OwnerSilent, line));
     }
     Err(silent_at)
@@ -305,7 +376,10 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
     }
     let (_, since) = view.leader_term.unattached.get(&ip.name)?;
     (view.now >= *since + unattached_limit(view)).then(|| {
-        Cause::unserved(Reason::OwnerIneligible, format!("{name} holds the lease and not the address"))
+        Cause::unserved(
+            Reason::OwnerIneligible,
+            format!("{name} holds the lease and not the address"),
+        )
     })
 }
 
@@ -315,20 +389,26 @@ fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<C
     let (name, why) = (view.name(owner.node), &difference.finding.why);
     let mut cause = match difference.finding.evidence {
         Evidence::Site => Cause::served(Reason::SiteUnhealthy, why.clone()),
-        _ => {
-            Cause::served(Reason::Unreachable, format!("{name} holds the address and cannot serve it: {why}"))
-        }
+        _ => Cause::served(
+            Reason::Unreachable,
+            format!("{name} holds the address and cannot serve it: {why}"),
+        ),
     };
     if difference.finding.evidence.is_from_observers() {
         cause.evidence.push(difference::ATTEMPT.to_owned());
     }
-    Some(Cause { difference: Some(difference), ..cause })
+    Some(Cause {
+        difference: Some(difference),
+        ..cause
+    })
 }
 
 /// Returns a cause if the preferred site has been fully healthy for the configured time. This uses the wall
 /// clock, because safety does not depend on it.
 fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
-    let Failback::After(stable) = ip.failback else { return None };
+    let Failback::After(stable) = ip.failback else {
+        return None;
+    };
     let preferred = *view.spec.owner_sites(ip).first()?;
     if view.site_of(owner.node)? == preferred {
         return None;
@@ -339,10 +419,18 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
     }
     let health = view.health(preferred);
     let well = health.healthy == health.upstreams && long_ago(health.changed);
-    let mut nodes = view.spec.nodes.iter().filter(|node| node.site == *preferred && node.kind.may_own());
+    let mut nodes = view
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| node.site == *preferred && node.kind.may_own());
     let node_well = nodes.any(|node| {
         rules::unfit(view, ip, node).is_none()
-            && view.state.nodes.get(&node.id).is_some_and(|incarnation| long_ago(incarnation.since))
+            && view
+                .state
+                .nodes
+                .get(&node.id)
+                .is_some_and(|incarnation| long_ago(incarnation.since))
     });
     (well && node_well).then(|| {
         Cause::served(
@@ -363,8 +451,19 @@ pub(crate) fn ranked<'a>(
     let sites = view.spec.owner_sites(ip);
     let failures = failures(view, ip);
     let failed = |node: &&NodeSpec| has_failed(view, &failures, node);
-    let failed_sites: BTreeSet<_> = view.spec.nodes.iter().filter(failed).map(|node| &node.site).collect();
-    let version = |node: &NodeSpec| view.state.nodes.get(&node.id).map(|recorded| recorded.version.as_str());
+    let failed_sites: BTreeSet<_> = view
+        .spec
+        .nodes
+        .iter()
+        .filter(failed)
+        .map(|node| &node.site)
+        .collect();
+    let version = |node: &NodeSpec| {
+        view.state
+            .nodes
+            .get(&node.id)
+            .map(|recorded| recorded.version.as_str())
+    };
     let rank = |node: &NodeSpec| {
         Some(Rank {
             site_position: sites.iter().position(|site| **site == node.site)?,
@@ -384,8 +483,14 @@ pub(crate) fn ranked<'a>(
         })
     };
     let is_named = |node: &NodeSpec| ip.node.as_ref().is_none_or(|name| *name == node.name);
-    let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own() && is_named(node));
-    let mut ranked: Vec<_> = owners.filter_map(|node| Some((rank(node)?, node))).collect();
+    let owners = view
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| node.kind.may_own() && is_named(node));
+    let mut ranked: Vec<_> = owners
+        .filter_map(|node| Some((rank(node)?, node)))
+        .collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, node)| node).collect()
 }
@@ -393,7 +498,9 @@ pub(crate) fn ranked<'a>(
 /// Returns the failed owners. This includes the current owner if it is gone without having served, which the
 /// state records only with the next move.
 fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
-    let Some(entry) = view.state.floating_ips.get(&ip.name) else { return FailedOwners::default() };
+    let Some(entry) = view.state.floating_ips.get(&ip.name) else {
+        return FailedOwners::default();
+    };
     let mut failures = entry.failed_owners.clone();
     let gone = |owner: &&Owner| {
         owner_gone(view, ip, owner).is_ok() && !view.state.has_served(&ip.name, owner, view.wall())
@@ -408,7 +515,11 @@ fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
 
 /// Whether the current incarnation of a node is among the failed owners.
 fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool {
-    let recorded = view.state.nodes.get(&node.id).map(|recorded| recorded.incarnation);
+    let recorded = view
+        .state
+        .nodes
+        .get(&node.id)
+        .map(|recorded| recorded.incarnation);
     recorded.is_some_and(|recorded| failures.contains(node.id, recorded))
         && !DisabledRules::for_thread().has(DisabledRule::FailedOwnersForgotten)
 }
@@ -430,7 +541,8 @@ fn choose(
         // A restarted node gets its address back. An owner that failed in another way is the last choice.
         first: owner_node.filter(|_| cause.reason == Reason::OwnerRestarted),
         last: owner_node.filter(|_| cause.reason != Reason::OwnerRestarted),
-        fatal_version: owner.and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
+        fatal_version: owner
+            .and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
     };
     let reloading = owner.filter(|owner| reload_deadline(view, ip, owner).is_some());
     let mut unfit = Vec::new();
@@ -440,7 +552,10 @@ fn choose(
             || (leaves && Some(&node.site) == owner_site)
             || (cause.reason == Reason::Preference && Some(&node.site) != preferred)
             || (cause.reason == Reason::OwnerIneligible && Some(node.id) == owner_node)
-            || cause.difference.as_ref().is_some_and(|found| !found.better.contains(&node.id))
+            || cause
+                .difference
+                .as_ref()
+                .is_some_and(|found| !found.better.contains(&node.id))
         {
             continue;
         }
@@ -457,8 +572,14 @@ fn choose(
             continue;
         }
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
-        let urgency = MoveUrgency { automatic: true, unserved: cause.is_outage(), reason: cause.reason };
-        let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else { continue };
+        let urgency = MoveUrgency {
+            automatic: true,
+            unserved: cause.is_outage(),
+            reason: cause.reason,
+        };
+        let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else {
+            continue;
+        };
         if candidate.passes() {
             return Ok(candidate);
         }
@@ -469,7 +590,12 @@ fn choose(
 
 /// Returns the reason for skipping a node that recently failed to serve the address. All other nodes come
 /// first. An address that no node can hold is therefore retried in rounds, with a growing back-off.
-fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &NodeSpec) -> Option<String> {
+fn failed_lately(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    cause: &Cause,
+    node: &NodeSpec,
+) -> Option<String> {
     if let Some(difference) = &cause.difference {
         let until = difference.back_off(view, ip, node.id)?;
         return Some(format!(
@@ -481,9 +607,16 @@ fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &Nod
         return None;
     }
     let failures = failures(view, ip);
-    let next = if cause.unserved { failures.next_hold() } else { failures.next_reach() };
+    let next = if cause.unserved {
+        failures.next_hold()
+    } else {
+        failures.next_reach()
+    };
     (has_failed(view, &failures, node) && view.wall() < next).then(|| {
-        format!("{} was assigned the address but did not serve it; it is tried again at {next}", node.name)
+        format!(
+            "{} was assigned the address but did not serve it; it is tried again at {next}",
+            node.name
+        )
     })
 }
 
@@ -491,13 +624,18 @@ fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &Nod
 /// unserved address moves there without back-off, because the failure may be over and the attempt harms no
 /// client.
 fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
-    let mut attempts =
-        view.state.history.iter().rev().filter(|made| made.ip == ip.name && made.token.is_some());
+    let mut attempts = view
+        .state
+        .history
+        .iter()
+        .rev()
+        .filter(|made| made.ip == ip.name && made.token.is_some());
     let is_held = |step: &StepRecord| {
         step.step == Step::Observe && matches!(step.finished, Some((_, StepResult::Done)))
     };
-    let held =
-        attempts.find(|made| made.target == node.id).is_some_and(|made| made.steps.iter().any(is_held));
+    let held = attempts
+        .find(|made| made.target == node.id)
+        .is_some_and(|made| made.steps.iter().any(is_held));
     let repaired = view
         .leader_term
         .repaired
@@ -508,7 +646,12 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
 
 /// Skips an incarnation that lost the address because it receives no responses from the leader. It would lose
 /// the address again, even though its reports arrive.
-fn misses_grants(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
+fn misses_grants(
+    view: &View<'_>,
+    owner: Option<&Owner>,
+    reason: Reason,
+    node: &NodeSpec,
+) -> Option<String> {
     let owner = owner.filter(|owner| owner.node == node.id && reason == Reason::OwnerSilent)?;
     let report = view.contact(node.id).heard()?;
     (report.incarnation == owner.incarnation)
@@ -584,11 +727,18 @@ impl ProposedMove {
     /// Returns for how long the address has been unserved; `None` if it is served, or its owner has reported its end.
     fn detection(&self, view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Duration> {
         if let Some(found) = &self.cause.difference {
-            return found.lasted(view, ip, self.target.node).filter(|_| self.cause.is_outage());
+            return found
+                .lasted(view, ip, self.target.node)
+                .filter(|_| self.cause.is_outage());
         }
-        let renewed = view.leader_term.lease_manager.last_grant(&ip.name, owner.token);
+        let renewed = view
+            .leader_term
+            .lease_manager
+            .last_grant(&ip.name, owner.token);
         match (self.cause.reason, renewed) {
-            (Reason::OwnerSilent | Reason::OwnerRestarted, Some(renewed)) => Some(view.now.since(renewed)),
+            (Reason::OwnerSilent | Reason::OwnerRestarted, Some(renewed)) => {
+                Some(view.now.since(renewed))
+            }
             // The former leader fell silent too. Its successor needed an election, and then waited for the lease.
             (Reason::OwnerSilent, None) => Some(view.timing.election_max + view.timing.wait()),
             _ => None,

@@ -12,8 +12,8 @@ use crate::report::{ProviderDigest, ProviderView, RoutingView};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Format, NodeId, Owner, ProviderCall,
-    ProviderCallId, ProviderCallOutcome,
+    BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Format, NodeId, Owner,
+    ProviderCall, ProviderCallId, ProviderCallOutcome,
 };
 
 /// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once every node has failed.
@@ -31,7 +31,9 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules)
     if view.state.format < Format::PROVIDER_CALLS || view.spec.policy.observe_only {
         return NextAction::default();
     }
-    let Some(entry) = view.state.floating_ips.get(&ip.name) else { return NextAction::default() };
+    let Some(entry) = view.state.floating_ips.get(&ip.name) else {
+        return NextAction::default();
+    };
     match &entry.call {
         Some(call) => track_call(view, &ip.name, call, faults),
         None => match &entry.owner {
@@ -51,7 +53,13 @@ fn track_call(
     call: &ProviderCall,
     faults: &DisabledRules,
 ) -> NextAction {
-    let end = |end| NextAction::propose([Command::EndProviderCall { ip: ip.clone(), call: call.id, end }]);
+    let end = |end| {
+        NextAction::propose([Command::EndProviderCall {
+            ip: ip.clone(),
+            call: call.id,
+            end,
+        }])
+    };
     if let Some(outcome) = reported_outcome(view, ip, call) {
         return end(outcome);
     }
@@ -67,14 +75,25 @@ fn track_call(
             format!("all requests of provider call {} to time out", call.id),
         );
     }
-    let owned = view.owner(ip).is_some_and(|owner| owner.token == call.token && !owner.revoked);
-    let still_runs =
-        view.state.nodes.get(&call.by).is_some_and(|recorded| recorded.incarnation == call.incarnation);
+    let owned = view
+        .owner(ip)
+        .is_some_and(|owner| owner.token == call.token && !owner.revoked);
+    let still_runs = view
+        .state
+        .nodes
+        .get(&call.by)
+        .is_some_and(|recorded| recorded.incarnation == call.incarnation);
     let silent = view.contact(call.by).is_silent();
     if !owned || !still_runs || silent || view.now >= over {
-        return NextAction::propose([Command::RecallProviderCall { ip: ip.clone(), call: call.id }]);
+        return NextAction::propose([Command::RecallProviderCall {
+            ip: ip.clone(),
+            call: call.id,
+        }]);
     }
-    NextAction::wait(Some(over), format!("{} to call the provider", view.name(call.by)))
+    NextAction::wait(
+        Some(over),
+        format!("{} to call the provider", view.name(call.by)),
+    )
 }
 
 /// Returns the outcome reported by the assigned node. It stays valid regardless of the report's age.
@@ -101,13 +120,17 @@ fn routing_reports<'a>(
 }
 
 fn last_call(view: &View<'_>, ip: &FloatingIpName) -> ProviderCallId {
-    view.state.floating_ips.get(ip).map_or(ProviderCallId(0), |entry| entry.last_call)
+    view.state
+        .floating_ips
+        .get(ip)
+        .map_or(ProviderCallId(0), |entry| entry.last_call)
 }
 
 /// Returns the newest routing that any node knows.
 fn newest(view: &View<'_>, ip: &FloatingIpName) -> Option<RoutingView> {
-    let known =
-        routing_reports(view, ip).map(|(_, seen)| seen).filter(|seen| seen.after <= last_call(view, ip));
+    let known = routing_reports(view, ip)
+        .map(|(_, seen)| seen)
+        .filter(|seen| seen.after <= last_call(view, ip));
     known.max_by_key(RoutingView::rank)
 }
 
@@ -121,24 +144,30 @@ pub(crate) fn unable<'a>(
     ip: &'a FloatingIpName,
 ) -> impl Iterator<Item = (NodeId, &'a str)> + use<'a> {
     let nodes = view.heard_reports();
-    nodes.filter_map(move |report| match report.floating_ips.get(ip)?.provider.as_ref()? {
-        ProviderView::Able => None,
-        ProviderView::Unable { why } => Some((report.node, why.as_str())),
-    })
+    nodes.filter_map(
+        move |report| match report.floating_ips.get(ip)?.provider.as_ref()? {
+            ProviderView::Able => None,
+            ProviderView::Unable { why } => Some((report.node, why.as_str())),
+        },
+    )
 }
 
 /// Returns the reason why no node can reach the provider of an address. Returns `None` if one can, or if the
 /// address is not routed.
 pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
-    let is_reached = |(node, seen): (_, RoutingView)| seen.is_current() || !is_unable(view, &ip.name, node);
+    let is_reached =
+        |(node, seen): (_, RoutingView)| seen.is_current() || !is_unable(view, &ip.name, node);
     if !ip.provider.needs_calls() || routing_reports(view, &ip.name).any(is_reached) {
         return None;
     }
-    let why: Vec<_> =
-        unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node))).collect();
+    let why: Vec<_> = unable(view, &ip.name)
+        .map(|(node, why)| format!("{}: {why}", view.name(node)))
+        .collect();
     let provider = ip.provider.as_str();
     Some(if why.is_empty() {
-        format!("no reporting node has credentials: write [provider.{provider}] in the node.toml of some")
+        format!(
+            "no reporting node has credentials: write [provider.{provider}] in the node.toml of some"
+        )
     } else {
         format!("no node gets an answer of the provider: {}", why.join("; "))
     })
@@ -149,13 +178,20 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
     if !ip.provider.needs_calls() {
         return None;
     }
-    let mut able = view.spec.nodes.iter().filter_map(|node| view.observed(node.id, &ip.name));
+    let mut able = view
+        .spec
+        .nodes
+        .iter()
+        .filter_map(|node| view.observed(node.id, &ip.name));
     if able.any(|known| known.routing.is_some() && known.provider == Some(ProviderView::Able)) {
         return None;
     }
     no_caller_reason(view, ip).or_else(|| {
         let why = unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node)));
-        Some(format!("no node's credentials can move the address: {}", why.collect::<Vec<_>>().join("; ")))
+        Some(format!(
+            "no node's credentials can move the address: {}",
+            why.collect::<Vec<_>>().join("; ")
+        ))
     })
 }
 
@@ -168,7 +204,9 @@ pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
         Route::Elsewhere => "the provider routes it to no node".to_owned(),
         Route::Unsettled => match no_caller_reason(view, ip) {
             Some(why) => return Some(why),
-            None => "the provider is still busy, or has not been queried since the last call".to_owned(),
+            None => {
+                "the provider is still busy, or has not been queried since the last call".to_owned()
+            }
         },
     };
     let unable = unable(view, &ip.name).map(|(node, why)| format!("; {}: {why}", view.name(node)));
@@ -195,15 +233,26 @@ pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
 
 /// Returns the node that gets the packets of an address. That is the former owner while a provider still routes them there.
 pub(crate) fn receiver(view: &View<'_>, ip: &FloatingIpSpec) -> Option<NodeId> {
-    let routed = ip.provider.needs_calls().then(|| newest(view, &ip.name)?.to).flatten();
+    let routed = ip
+        .provider
+        .needs_calls()
+        .then(|| newest(view, &ip.name)?.to)
+        .flatten();
     routed.or_else(|| Some(view.owner(&ip.name)?.node))
 }
 
 /// Returns the summary of all reports about providers.
 pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
     let mut digest = ProviderDigest::default();
-    for ip in view.spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls()) {
-        let Some(seen) = newest(view, &ip.name) else { continue };
+    for ip in view
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| ip.provider.needs_calls())
+    {
+        let Some(seen) = newest(view, &ip.name) else {
+            continue;
+        };
         if let (true, Route::To(node)) = (seen.is_current(), route(view, &ip.name)) {
             digest.routes.insert(ip.name.clone(), node);
         }
@@ -216,17 +265,28 @@ pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
     digest
 }
 
-fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCallId) -> NextAction {
+fn compare(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    owner: &Owner,
+    last: ProviderCallId,
+) -> NextAction {
     let since = view.leader_term.provider_call_since(ip);
     match route(view, ip) {
         Route::To(node) if node == owner.node => return NextAction::default(),
         Route::To(_) | Route::Elsewhere => {}
         Route::Unsettled => {
             // If no node can read, the last call counts as done after the usual duration of a move.
-            let is_unread = newest(view, ip).is_some_and(|seen| seen.after < last || !seen.is_current());
-            let overdue = since.filter(|_| is_unread).map(|since| since + move_limit(view));
+            let is_unread =
+                newest(view, ip).is_some_and(|seen| seen.after < last || !seen.is_current());
+            let overdue = since
+                .filter(|_| is_unread)
+                .map(|since| since + move_limit(view));
             if overdue.is_none_or(|overdue| view.now < overdue) {
-                return NextAction::wait(overdue, "the provider to report that its previous call is done");
+                return NextAction::wait(
+                    overdue,
+                    "the provider to report that its previous call is done",
+                );
             }
         }
     }
@@ -235,15 +295,22 @@ fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCa
     let mut able: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
     let is_any_able = able.iter().any(|node| !is_unable(view, ip, *node));
     able.retain(|node| !is_any_able || !is_unable(view, ip, *node));
-    let may_ask = since.map_or(BootTime::default(), |since| since + pause(view, is_any_able));
+    let may_ask = since.map_or(BootTime::default(), |since| {
+        since + pause(view, is_any_able)
+    });
     if last > ProviderCallId(0) && view.now < may_ask {
-        return NextAction::wait(Some(may_ask), "the minimum interval between provider calls to pass");
+        return NextAction::wait(
+            Some(may_ask),
+            "the minimum interval between provider calls to pass",
+        );
     }
     able.sort_by_key(|node| (*node != owner.node, *node));
     let Some(by) = able.get(last.0 as usize % able.len().max(1)).copied() else {
         return NextAction::default();
     };
-    let Some(recorded) = view.state.nodes.get(&by) else { return NextAction::default() };
+    let Some(recorded) = view.state.nodes.get(&by) else {
+        return NextAction::default();
+    };
     NextAction::propose([Command::SendProviderCall {
         ip: ip.clone(),
         by,

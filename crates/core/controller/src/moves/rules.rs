@@ -45,7 +45,12 @@ pub(crate) fn evaluate(
     };
     let result = |rule| {
         let (satisfied, detail) = answer(rule);
-        RuleResult { rule, satisfied, overridden: !satisfied && overrides.contains(&rule), detail }
+        RuleResult {
+            rule,
+            satisfied,
+            overridden: !satisfied && overrides.contains(&rule),
+            detail,
+        }
     };
     SafetyRule::ALL.into_iter().map(result).collect()
 }
@@ -61,7 +66,8 @@ fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (
     match healthy >= wanted {
         true => (true, found),
         false
-            if urgency.unserved && !DisabledRules::for_thread().has(DisabledRule::UnhealthySiteNeverOwns) =>
+            if urgency.unserved
+                && !DisabledRules::for_thread().has(DisabledRule::UnhealthySiteNeverOwns) =>
         {
             (true, found + BETTER_THAN_NOBODY)
         }
@@ -89,7 +95,11 @@ fn target_ready(
 pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
     let store = |node: &NodeSpec| view.contact(node.id).heard().map(|report| &report.store);
     matches!(store(target), Some(StoreView::Unreachable { .. }))
-        && view.spec.nodes.iter().any(|node| store(node) == Some(&StoreView::Reachable))
+        && view
+            .spec
+            .nodes
+            .iter()
+            .any(|node| store(node) == Some(&StoreView::Reachable))
 }
 
 /// Whether a node has a lesser fault. Failing requests and overload do not count, because only a node with clients can have them.
@@ -98,12 +108,19 @@ pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
     let report = view.contact(node.id).heard();
     report.is_some_and(|report| {
         report.faults.keys().any(|kind| {
-            !matches!(kind, FaultKind::Requests | FaultKind::Overload | FaultKind::History | FaultKind::Relay)
+            !matches!(
+                kind,
+                FaultKind::Requests | FaultKind::Overload | FaultKind::History | FaultKind::Relay
+            )
         })
     })
 }
 
-fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
+fn target_reaches_store(
+    view: &View<'_>,
+    target: &NodeSpec,
+    urgency: MoveUrgency,
+) -> (bool, String) {
     let store = |node: &NodeSpec| view.contact(node.id).heard().map(|report| &report.store);
     match store(target) {
         Some(StoreView::Embedded) => (true, "the session store is embedded".to_owned()),
@@ -111,9 +128,16 @@ fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency
         Some(StoreView::Unreachable { detail }) => {
             if lacks_store(view, target) {
                 let found = format!("{} does not reach the session store: {detail}", target.name);
-                if urgency.unserved { (true, found + BETTER_THAN_NOBODY) } else { (false, found) }
+                if urgency.unserved {
+                    (true, found + BETTER_THAN_NOBODY)
+                } else {
+                    (false, found)
+                }
             } else {
-                (true, "no node reaches the session store, so the store itself is down".to_owned())
+                (
+                    true,
+                    "no node reaches the session store, so the store itself is down".to_owned(),
+                )
             }
         }
         None => (false, format!("{} is not heard", target.name)),
@@ -132,7 +156,10 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
         return Some(format!("{name} may not own addresses"));
     }
     let used = view.state.format;
-    if let Some((_, report)) = view.leader_term.report(node.id).filter(|(_, report)| report.format_max < used)
+    if let Some((_, report)) = view
+        .leader_term
+        .report(node.id)
+        .filter(|(_, report)| report.format_max < used)
     {
         let reads = report.format_max.0;
         return Some(format!(
@@ -151,7 +178,12 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
 /// Returns the reason why a live node would probably not serve this address. Such a node remains the last resort.
 pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
     unprepared(view, node).or_else(|| {
-        Some(format!("{} cannot serve {}: {}", node.name, ip.name, grade::drawback(view, ip, node.id)?.why))
+        Some(format!(
+            "{} cannot serve {}: {}",
+            node.name,
+            ip.name,
+            grade::drawback(view, ip, node.id)?.why
+        ))
     })
 }
 
@@ -161,7 +193,8 @@ pub(crate) fn unprepared(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     if let Some(why) = &view.contact(node.id).heard()?.not_ready {
         return Some(format!("{name} is not ready: {why}"));
     }
-    view.lags(node.id).then(|| format!("{name} reports, but lags behind the agreed state"))
+    view.lags(node.id)
+        .then(|| format!("{name} reports, but lags behind the agreed state"))
 }
 
 fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bool, String) {
@@ -176,7 +209,12 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bo
             if !urgency.automatic || kind == OperationKind::Placement {
                 (true, format!("{detail} (applies to automatic moves only)"))
             } else if urgency.reason == Reason::OwnerStopped {
-                (true, format!("{detail} (does not apply, because the owner released the address cleanly)"))
+                (
+                    true,
+                    format!(
+                        "{detail} (does not apply, because the owner released the address cleanly)"
+                    ),
+                )
             } else {
                 (false, detail)
             }
@@ -194,13 +232,17 @@ fn breaker_closed(
     urgency: MoveUrgency,
 ) -> (bool, String) {
     let policy = &view.spec.policy;
-    let counted = breaker::counted(view.state, policy, view.wall()) + view.leader_term.failovers_under_way();
+    let counted =
+        breaker::counted(view.state, policy, view.wall()) + view.leader_term.failovers_under_way();
     let detail = format!(
         "{counted} automatic failovers within {}; {} are allowed",
         policy.failover_window, policy.failovers_max
     );
     let open = counted >= policy.failovers_max as usize;
-    if !open || !urgency.automatic || !matches!(kind, OperationKind::Failover | OperationKind::Failback) {
+    if !open
+        || !urgency.automatic
+        || !matches!(kind, OperationKind::Failover | OperationKind::Failback)
+    {
         return (true, detail);
     }
     let owner = view.owner(&ip.name);
@@ -210,11 +252,18 @@ fn breaker_closed(
         || DisabledRules::for_thread().has(DisabledRule::LostOwnerWaitsForBreaker)
         || urgency.reason.leaves_living_owner()
         || (urgency.reason == Reason::Unreachable && !urgency.unserved);
-    let same_loss = owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
+    let same_loss =
+        owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
     if can_wait && !same_loss {
-        (false, format!("{detail}: `twinsite breaker reset` allows more"))
+        (
+            false,
+            format!("{detail}: `twinsite breaker reset` allows more"),
+        )
     } else {
-        (true, format!("{detail}; the limit does not apply to an owner that is gone"))
+        (
+            true,
+            format!("{detail}; the limit does not apply to an owner that is gone"),
+        )
     }
 }
 
@@ -222,13 +271,15 @@ fn breaker_closed(
 /// is exempt: its move is committed, and completes as soon as the provider responds.
 fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
     match provider_calls::unmovable(view, ip) {
-        Some(why) if urgency.unserved => {
-            (true, format!("{why}; allowed because the address is currently unserved"))
-        }
+        Some(why) if urgency.unserved => (
+            true,
+            format!("{why}; allowed because the address is currently unserved"),
+        ),
         Some(why) => (false, why),
-        None if ip.provider.needs_calls() => {
-            (true, format!("{} responds and can move the address", ip.provider.as_str()))
-        }
+        None if ip.provider.needs_calls() => (
+            true,
+            format!("{} responds and can move the address", ip.provider.as_str()),
+        ),
         None => (true, "no provider is needed to move it".to_owned()),
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    Command, FloatingIpName, Format, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner, Reason,
-    Step, StepResult,
+    Command, FloatingIpName, Format, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner,
+    Reason, Step, StepResult,
 };
 
 /// Change that the specification requires of a held address.
@@ -34,7 +34,9 @@ impl RequiredChange<'_> {
 
 /// Returns the change that the specification requires of an address, if the current owner blocks it.
 fn required_change<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<RequiredChange<'a>> {
-    let Some(in_force) = view.ip(ip) else { return Some(RequiredChange::Gone) };
+    let Some(in_force) = view.ip(ip) else {
+        return Some(RequiredChange::Gone);
+    };
     let pending = view.state.pending_spec.as_ref()?;
     match pending.floating_ip(ip) {
         None => Some(RequiredChange::Gone),
@@ -51,14 +53,21 @@ pub(crate) fn concerns(view: &View<'_>, ip: &FloatingIpName) -> bool {
 }
 
 /// Returns the addresses that must be withdrawn from their owners.
-pub(crate) fn due<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a FloatingIpName, &'a FloatingIpState)> {
+pub(crate) fn due<'a>(
+    view: &View<'a>,
+) -> impl Iterator<Item = (&'a FloatingIpName, &'a FloatingIpState)> {
     let view = *view;
-    view.state.floating_ips.iter().filter(move |(ip, _)| concerns(&view, ip))
+    view.state
+        .floating_ips
+        .iter()
+        .filter(move |(ip, _)| concerns(&view, ip))
 }
 
 /// Returns the next action for an address that is being withdrawn.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpName, entry: &FloatingIpState) -> NextAction {
-    let Some(wanted) = required_change(view, ip) else { return NextAction::default() };
+    let Some(wanted) = required_change(view, ip) else {
+        return NextAction::default();
+    };
     match (&entry.operation, &entry.owner) {
         (Some(operation), _) => end(view, ip, operation, wanted),
         (None, Some(owner)) => begin(view, ip, owner, wanted),
@@ -67,7 +76,12 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpName, entry: &FloatingIpState
 }
 
 /// Begins the withdrawal by revoking the right to renew.
-fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: RequiredChange<'_>) -> NextAction {
+fn begin(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    owner: &Owner,
+    wanted: RequiredChange<'_>,
+) -> NextAction {
     let target = match wanted {
         RequiredChange::Changed(new) => {
             successor(view, new, owner).or_else(|| placeholder_target(view, owner))
@@ -111,7 +125,8 @@ fn successor(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<(Nod
 /// Picks a placeholder target, because a move must name one. That node is never given the address.
 fn placeholder_target(view: &View<'_>, owner: &Owner) -> Option<(NodeId, Incarnation)> {
     let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own());
-    let living = owners.filter_map(|node| Some((node.id, view.state.nodes.get(&node.id)?.incarnation)));
+    let living =
+        owners.filter_map(|node| Some((node.id, view.state.nodes.get(&node.id)?.incarnation)));
     living.min_by_key(|(node, _)| (*node != owner.node, *node))
 }
 
@@ -122,7 +137,11 @@ fn end(
     wanted: RequiredChange<'_>,
 ) -> NextAction {
     let (id, why) = (operation.id, wanted.why());
-    let abort = || Command::AbortOperation { ip: ip.clone(), operation: id, detail: why.to_owned() };
+    let abort = || Command::AbortOperation {
+        ip: ip.clone(),
+        operation: id,
+        detail: why.to_owned(),
+    };
     let finish = |step| Command::FinishStep {
         ip: ip.clone(),
         operation: id,
@@ -132,9 +151,18 @@ fn end(
     };
     if operation.token.is_some() {
         // The target already has the address. End this move, then withdraw the address from the target.
-        let close = Command::CloseOperation { ip: ip.clone(), operation: id, outcome: Outcome::Unverified };
+        let close = Command::CloseOperation {
+            ip: ip.clone(),
+            operation: id,
+            outcome: Outcome::Unverified,
+        };
         return NextAction::propose(
-            operation.current().map(finish).into_iter().chain([close]).collect::<Vec<_>>(),
+            operation
+                .current()
+                .map(finish)
+                .into_iter()
+                .chain([close])
+                .collect::<Vec<_>>(),
         );
     }
     if operation.fence.is_some() {
@@ -145,13 +173,27 @@ fn end(
             Ok((fence, detail)) => {
                 // Propose only the fence, because a move aborted before its fence completes would restart
                 // endlessly. The journal of a changed address continues from here.
-                NextAction::propose([Command::CompleteFence { ip: ip.clone(), operation: id, fence, detail }])
+                NextAction::propose([Command::CompleteFence {
+                    ip: ip.clone(),
+                    operation: id,
+                    fence,
+                    detail,
+                }])
             }
             Err((at, what)) => NextAction::wait(Some(at), what),
         },
         step => {
-            let start = Command::StartStep { ip: ip.clone(), operation: id, step: Step::Fence };
-            NextAction::propose(step.map(finish).into_iter().chain([start]).collect::<Vec<_>>())
+            let start = Command::StartStep {
+                ip: ip.clone(),
+                operation: id,
+                step: Step::Fence,
+            };
+            NextAction::propose(
+                step.map(finish)
+                    .into_iter()
+                    .chain([start])
+                    .collect::<Vec<_>>(),
+            )
         }
     }
 }

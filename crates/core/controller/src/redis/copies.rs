@@ -4,7 +4,9 @@
 //! distinguish a lost server from one that is cut off or still loading. So only an operator may discard a silent server's data
 //! in favour of an empty or stale copy.
 
-use super::servers::{COUNTS_WITHIN, has_followed, is_at_owner, last_primary_contact, server, servers};
+use super::servers::{
+    COUNTS_WITHIN, has_followed, is_at_owner, last_primary_contact, server, servers,
+};
 use crate::evidence::view::View;
 use crate::report::{RedisRole, RedisServerView};
 use std::cmp::Reverse;
@@ -31,16 +33,22 @@ pub(super) fn is_in_step(
     let is_counted = last.mode == RedisMode::Paired
         && (is_pair(view) || seen.condition.progress.is_none())
         && has_followed(view, last, (node, seen), COUNTS_WITHIN)
-        && last_primary_contact(view, node, seen).is_some_and(|heard| view.now.since(heard) <= limit);
+        && last_primary_contact(view, node, seen)
+            .is_some_and(|heard| view.now.since(heard) <= limit);
     !lacks_all_keys(view, last, seen)
         && (is_counted || lag(view, last, (node, seen)).is_some_and(|lag| lag <= limit))
 }
 
 /// Whether a server may replace a lost primary, regardless of the data on the silent servers.
-pub(super) fn is_good(view: &View<'_>, last: &RedisPrimary, (node, seen): (NodeId, RedisServerView)) -> bool {
+pub(super) fn is_good(
+    view: &View<'_>,
+    last: &RedisPrimary,
+    (node, seen): (NodeId, RedisServerView),
+) -> bool {
     let is_original = seen.incarnation == last.incarnation || (node == last.node && seen.keys > 0);
     // A paired primary rejects writes without its replica. Only this evidence survives a restart of all hosts.
-    let was_required = last.mode == RedisMode::Paired && is_pair(view) && !lacks_all_keys(view, last, seen);
+    let was_required =
+        last.mode == RedisMode::Paired && is_pair(view) && !lacks_all_keys(view, last, seen);
     is_original || was_required || is_in_step(view, last, (node, seen))
 }
 
@@ -50,13 +58,19 @@ fn is_pair(view: &View<'_>) -> bool {
 
 /// Whether a server is empty, unless it has copied an empty primary.
 fn lacks_all_keys(view: &View<'_>, last: &RedisPrimary, seen: RedisServerView) -> bool {
-    let primary = view.leader_term.redis_last_seen(last.node, last.incarnation);
+    let primary = view
+        .leader_term
+        .redis_last_seen(last.node, last.incarnation);
     let has_copied = seen.offset > 0 && seen.silence.is_some();
     seen.keys == 0 && (!has_copied || primary.is_some_and(|(_, primary)| primary.keys > 0))
 }
 
 /// Returns the age of the oldest write that a server may lack; `None` if it is unknown.
-fn lag(view: &View<'_>, last: &RedisPrimary, (node, seen): (NodeId, RedisServerView)) -> Option<Duration> {
+fn lag(
+    view: &View<'_>,
+    last: &RedisPrimary,
+    (node, seen): (NodeId, RedisServerView),
+) -> Option<Duration> {
     let moves = &view.state.redis.moves;
     let as_replica = seen.condition.progress.and_then(|progress| {
         if progress.token == last.token {
@@ -66,7 +80,10 @@ fn lag(view: &View<'_>, last: &RedisPrimary, (node, seen): (NodeId, RedisServerV
         Some(progress.behind.max(view.wall().since(next.ended)))
     });
     let replaced = moves.iter().rfind(|change| change.from == Some(node));
-    as_replica.into_iter().chain(replaced.map(|change| view.wall().since(change.ended))).min()
+    as_replica
+        .into_iter()
+        .chain(replaced.map(|change| view.wall().since(change.ended)))
+        .min()
 }
 
 /// Returns the host of a silent server that may have the only good copy. No primary is then chosen automatically.
@@ -99,10 +116,15 @@ pub(super) fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
 
 /// Returns the server with the most data. First choice is the last primary, then the most advanced replica
 /// that followed it closely. Next is the last primary's disk, because replicas of a solo primary are stale.
-pub(super) fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisServerView)> {
+pub(super) fn best(
+    view: &View<'_>,
+    last: Option<&RedisPrimary>,
+) -> Option<(NodeId, RedisServerView)> {
     let rank = |(node, server): &(NodeId, RedisServerView)| {
         let kind = match (last, server.part) {
-            (Some(last), RedisRole::Primary { .. }) if last.incarnation == server.incarnation => (3, 0),
+            (Some(last), RedisRole::Primary { .. }) if last.incarnation == server.incarnation => {
+                (3, 0)
+            }
             (Some(last), RedisRole::Replica { .. })
                 if last.mode == RedisMode::Paired
                     && server.keys > 0
@@ -114,7 +136,13 @@ pub(super) fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(Node
             _ => (0, 0),
         };
         let is_good = last.is_some_and(|last| is_good(view, last, (*node, *server)));
-        (is_good, kind, server.keys, is_at_owner(view, *node), Reverse(*node))
+        (
+            is_good,
+            kind,
+            server.keys,
+            is_at_owner(view, *node),
+            Reverse(*node),
+        )
     };
     servers(view).max_by_key(rank)
 }

@@ -25,29 +25,44 @@ fn obstacle<'r>(
 ) -> Option<String> {
     let survivors = || spec.nodes.iter().filter(|node| node.id != lost);
     let fault = |node: &NodeSpec| {
-        let Some(own) = seen(node.id) else { return Some("its node does not report".to_owned()) };
+        let Some(own) = seen(node.id) else {
+            return Some("its node does not report".to_owned());
+        };
         let Some(server) = own.server else {
-            return Some(own.server_error.as_deref().unwrap_or("it does not respond").to_owned());
+            return Some(
+                own.server_error
+                    .as_deref()
+                    .unwrap_or("it does not respond")
+                    .to_owned(),
+            );
         };
         if server.condition.disk_failing.is_some() {
             return Some(DISK_FAILS.to_owned());
         }
         // One surviving endpoint that reaches the server is enough. The alarm names the other hosts.
-        let probes = survivors().filter_map(|host| Some((host, *seen(host.id)?.access.get(&node.id)?)));
+        let probes =
+            survivors().filter_map(|host| Some((host, *seen(host.id)?.access.get(&node.id)?)));
         first_if_all(probes.map(|(host, access)| match access {
             RedisAccess::Reached => None,
             RedisAccess::Failed { cause, .. } => Some(access_fault(host.name.as_str(), cause)),
         }))
         .or_else(|| (!is_good((node.id, server))).then(|| NOT_IN_STEP.to_owned()))
     };
-    let mut servers = survivors().filter(|node| spec.redis_server(node.id).is_some()).peekable();
+    let mut servers = survivors()
+        .filter(|node| spec.redis_server(node.id).is_some())
+        .peekable();
     if servers.peek().is_none() {
-        return Some("no other host has a Redis; add a [[redis.server]] at another site".to_owned());
+        return Some(
+            "no other host has a Redis; add a [[redis.server]] at another site".to_owned(),
+        );
     }
-    first_if_all(
-        servers
-            .map(|node| Some(format!("the Redis beside {} cannot take over: {}", node.name, fault(node)?))),
-    )
+    first_if_all(servers.map(|node| {
+        Some(format!(
+            "the Redis beside {} cannot take over: {}",
+            node.name,
+            fault(node)?
+        ))
+    }))
 }
 
 /// Returns the first fault if every item has one.
@@ -69,10 +84,15 @@ mod tests {
 
     /// Returns the obstacle to losing the first of two hosts with a server, after `change` of the second one's report.
     fn after(servers: &[NodeId], change: impl FnOnce(&mut RedisView)) -> Option<String> {
-        let mut spec = from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
+        let mut spec =
+            from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
         let address = ([10, 0, 0, 1], 6_380).into();
-        let names = servers.iter().map(|node| spec.node(*node).unwrap().name.clone());
-        spec.redis.servers = names.map(|node| RedisServerSpec { node, address }).collect();
+        let names = servers
+            .iter()
+            .map(|node| spec.node(*node).unwrap().name.clone());
+        spec.redis.servers = names
+            .map(|node| RedisServerSpec { node, address })
+            .collect();
         let server = RedisServerView {
             incarnation: RedisIncarnation(1),
             part: RedisRole::Replica { linked: false },
@@ -82,8 +102,15 @@ mod tests {
             silence: None,
             condition: RedisCondition::default(),
         };
-        let access = BTreeMap::from([(OWNER, RedisAccess::Reached), (STANDBY, RedisAccess::Reached)]);
-        let healthy = RedisView { server: Some(server), access, ..RedisView::default() };
+        let access = BTreeMap::from([
+            (OWNER, RedisAccess::Reached),
+            (STANDBY, RedisAccess::Reached),
+        ]);
+        let healthy = RedisView {
+            server: Some(server),
+            access,
+            ..RedisView::default()
+        };
         let mut standby = healthy.clone();
         change(&mut standby);
         let reports = BTreeMap::from([(OWNER, healthy), (STANDBY, standby)]);
@@ -92,18 +119,34 @@ mod tests {
 
     #[test]
     fn a_loss_is_survived_only_with_a_usable_server_that_is_reached() {
-        let both = |change: fn(&mut RedisView)| after(&[OWNER, STANDBY], change).unwrap_or_default();
+        let both =
+            |change: fn(&mut RedisView)| after(&[OWNER, STANDBY], change).unwrap_or_default();
         assert_eq!(both(|_| ()), "");
-        assert_eq!(both(|seen| seen.access.clear()), "", "an older node does not probe");
-        assert!(after(&[OWNER], |_| ()).unwrap().starts_with("no other host has a Redis"));
         assert_eq!(
-            both(|seen| (seen.server, seen.server_error) = (None, Some("wrong password".to_owned()))),
+            both(|seen| seen.access.clear()),
+            "",
+            "an older node does not probe"
+        );
+        assert!(
+            after(&[OWNER], |_| ())
+                .unwrap()
+                .starts_with("no other host has a Redis")
+        );
+        assert_eq!(
+            both(
+                |seen| (seen.server, seen.server_error) = (None, Some("wrong password".to_owned()))
+            ),
             "the Redis beside sbg-1 cannot take over: wrong password"
         );
-        let full = both(|seen| seen.server.as_mut().unwrap().condition.disk_failing = Some(Duration::ZERO));
+        let full = both(|seen| {
+            seen.server.as_mut().unwrap().condition.disk_failing = Some(Duration::ZERO)
+        });
         assert!(full.contains("cannot write to its disk"), "{full}");
         let locked_out = both(|seen| {
-            let failed = RedisAccess::Failed { cause: RedisAccessFailure::Login, lasted: Duration::ZERO };
+            let failed = RedisAccess::Failed {
+                cause: RedisAccessFailure::Login,
+                lasted: Duration::ZERO,
+            };
             seen.access.insert(STANDBY, failed);
         });
         assert!(locked_out.contains("sbg-1 cannot log in"), "{locked_out}");

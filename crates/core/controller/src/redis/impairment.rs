@@ -8,7 +8,9 @@ use super::servers::{follows_closely, server, servers};
 use crate::evidence::contact::Contact;
 use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
-use crate::report::{NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
+use crate::report::{
+    NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments,
+};
 use std::time::Duration;
 use twinsite_model::{DisabledRule, DisabledRules, NodeId, RedisPrimary, RedisSwitch};
 
@@ -31,13 +33,22 @@ fn takeover_delay(view: &View<'_>) -> Duration {
 
 /// Returns the contact with the first floating IP's owner, where the meetings are.
 pub(super) fn owner_contact<'v>(view: &View<'v>) -> Contact<&'v NodeReport> {
-    let owner = view.spec.floating_ips.first().and_then(|ip| view.owner(&ip.name));
+    let owner = view
+        .spec
+        .floating_ips
+        .first()
+        .and_then(|ip| view.owner(&ip.name));
     owner.map_or(Contact::Silent, |owner| view.contact(owner.node))
 }
 
 /// Returns the result of the probes from the owner's host to a server; `None` if it is unknown.
 fn owner_access(view: &View<'_>, node: NodeId) -> Option<RedisAccess> {
-    owner_contact(view).heard()?.redis.access.get(&node).copied()
+    owner_contact(view)
+        .heard()?
+        .redis
+        .access
+        .get(&node)
+        .copied()
 }
 
 fn is_unreached(view: &View<'_>, node: NodeId) -> bool {
@@ -66,15 +77,22 @@ pub(super) fn takeover(
     let replicas = servers(view).filter(|(node, server)| {
         matches!(server.part, RedisRole::Replica { .. })
             && is_fit(view, *node, *server)
-            && view.contact(*node).heard().is_some_and(|report| !report.draining)
+            && view
+                .contact(*node)
+                .heard()
+                .is_some_and(|report| !report.draining)
     });
     let (to, why) = if let Some(owner) = waiting_owner(view, primary) {
         // The owner's clients have no Redis at all, so the loss of the last writes is better.
         let reached = replicas.filter(|replica| {
-            owner_access(view, replica.0) == Some(RedisAccess::Reached) && keeps_data(view, primary, *replica)
+            owner_access(view, replica.0) == Some(RedisAccess::Reached)
+                && keeps_data(view, primary, *replica)
         });
         let (to, _) = reached.max_by_key(|(_, server)| (follows_closely(*server), server.keys))?;
-        (to, format!("the endpoint on {} does not reach it", view.name(owner)))
+        (
+            to,
+            format!("the endpoint on {} does not reach it", view.name(owner)),
+        )
     } else if rejects_writes(view, seen) {
         // Reads still work, so only a hand-over without loss is better.
         let close = replicas.filter(|(_, server)| follows_closely(*server));
@@ -89,24 +107,43 @@ pub(super) fn takeover(
 /// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also waits for
 /// other reasons, and its open connection may work while the probes fail.
 fn waiting_owner(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
-    let owner = owner_contact(view).heard().filter(|report| report.redis.endpoint_waits)?;
-    let is_moving = view.operation(&view.spec.floating_ips.first()?.name).is_some();
-    (is_unreached(view, primary.node) && !is_moving && !is_disabled(DisabledRule::RedisUnreachedStays))
-        .then_some(owner.node)
+    let owner = owner_contact(view)
+        .heard()
+        .filter(|report| report.redis.endpoint_waits)?;
+    let is_moving = view
+        .operation(&view.spec.floating_ips.first()?.name)
+        .is_some();
+    (is_unreached(view, primary.node)
+        && !is_moving
+        && !is_disabled(DisabledRule::RedisUnreachedStays))
+    .then_some(owner.node)
 }
 
 fn rejects_writes(view: &View<'_>, seen: RedisServerView) -> bool {
-    let is_failing = seen.condition.disk_failing.is_some_and(|lasted| lasted >= takeover_delay(view));
+    let is_failing = seen
+        .condition
+        .disk_failing
+        .is_some_and(|lasted| lasted >= takeover_delay(view));
     (is_failing && !is_disabled(DisabledRule::RedisDiskIgnored))
-        || (seen.condition.memory == RedisMemory::Exhausted && is_disabled(DisabledRule::RedisMovesForMemory))
+        || (seen.condition.memory == RedisMemory::Exhausted
+            && is_disabled(DisabledRule::RedisMovesForMemory))
 }
 
 /// Whether the last takeover is too recent for another one. Failed attempts count too, because each one
 /// pauses all commands.
 fn backs_off(view: &View<'_>) -> bool {
-    let takeovers = view.state.redis.moves.iter().filter(|change| change.why.starts_with(TAKEOVER_PREFIX));
-    let mut ages = takeovers.rev().map(|change| view.wall().since(change.ended));
-    let Some(newest) = ages.next() else { return false };
+    let takeovers = view
+        .state
+        .redis
+        .moves
+        .iter()
+        .filter(|change| change.why.starts_with(TAKEOVER_PREFIX));
+    let mut ages = takeovers
+        .rev()
+        .map(|change| view.wall().since(change.ended));
+    let Some(newest) = ages.next() else {
+        return false;
+    };
     let earlier = ages.filter(|age| *age < BACKOFF_WINDOW);
     let backoff = earlier.fold(BACKOFF_MIN, |backoff, _| (4 * backoff).min(BACKOFF_MAX));
     newest < backoff && !is_disabled(DisabledRule::RedisTakeoversUnlimited)
@@ -114,7 +151,12 @@ fn backs_off(view: &View<'_>) -> bool {
 
 /// Whether the target of a takeover becomes primary even without a hand-over, because the owner's host
 /// still reaches only the target.
-pub(super) fn is_forced(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch, to: NodeId) -> bool {
+pub(super) fn is_forced(
+    view: &View<'_>,
+    last: &RedisPrimary,
+    switch: &RedisSwitch,
+    to: NodeId,
+) -> bool {
     switch.why.starts_with(TAKEOVER_PREFIX)
         && is_unreached(view, last.node)
         && server(view, to)
@@ -126,10 +168,16 @@ fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
     let primary = view.state.redis.usable()?;
     server(view, primary.node).filter(|seen| seen.incarnation == primary.incarnation)?;
     owner_access(view, primary.node).filter(|access| *access != RedisAccess::Reached)?;
-    let reached = servers(view).filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));
-    let (is_in_step, node) = reached.map(|replica| (keeps_data(view, primary, replica), replica.0)).max()?;
-    let (owner, host, replica) =
-        (view.name(owner_contact(view).heard()?.node), view.name(primary.node), view.name(node));
+    let reached =
+        servers(view).filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));
+    let (is_in_step, node) = reached
+        .map(|replica| (keeps_data(view, primary, replica), replica.0))
+        .max()?;
+    let (owner, host, replica) = (
+        view.name(owner_contact(view).heard()?.node),
+        view.name(primary.node),
+        view.name(node),
+    );
     let why = format!(
         "it is not in step, so it does not replace the primary beside {host}, which {owner} cannot use; \
          repair that connection, or move the floating IP to {host}, \
@@ -145,9 +193,14 @@ pub(super) fn alarms(view: &View<'_>) -> impl Iterator<Item = Alarm> {
     let worst = |(node, _)| {
         let why = match &choice {
             Some((waiting, why)) if *waiting == node => why.clone(),
-            _ => redis_impairments(view.state, &reports, node).into_iter().next()?,
+            _ => redis_impairments(view.state, &reports, node)
+                .into_iter()
+                .next()?,
         };
         Some(Alarm::RedisImpaired { node, why })
     };
-    servers(view).filter_map(worst).collect::<Vec<_>>().into_iter()
+    servers(view)
+        .filter_map(worst)
+        .collect::<Vec<_>>()
+        .into_iter()
 }

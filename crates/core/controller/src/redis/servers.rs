@@ -14,18 +14,32 @@ pub(super) fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
     view.contact(node).heard()?.redis.server
 }
 
-pub(super) fn servers<'v>(view: &'v View<'_>) -> impl Iterator<Item = (NodeId, RedisServerView)> + 'v {
-    view.spec.nodes.iter().filter_map(|node| Some((node.id, server(view, node.id)?)))
+pub(super) fn servers<'v>(
+    view: &'v View<'_>,
+) -> impl Iterator<Item = (NodeId, RedisServerView)> + 'v {
+    view.spec
+        .nodes
+        .iter()
+        .filter_map(|node| Some((node.id, server(view, node.id)?)))
 }
 
 /// Returns the end of the wait, if the first report about any server may still arrive.
 pub(super) fn awaits_hosts(view: &View<'_>) -> Option<BootTime> {
-    view.awaits(view.spec.nodes.iter().filter(|node| view.spec.redis_server(node.id).is_some()))
+    view.awaits(
+        view.spec
+            .nodes
+            .iter()
+            .filter(|node| view.spec.redis_server(node.id).is_some()),
+    )
 }
 
 /// Whether a node is at the site of the first floating IP's owner, where the meetings are.
 pub(super) fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
-    let owner = view.spec.floating_ips.first().and_then(|ip| view.owner(&ip.name));
+    let owner = view
+        .spec
+        .floating_ips
+        .first()
+        .and_then(|ip| view.owner(&ip.name));
     owner.is_some_and(|owner| view.site_of(owner.node) == view.site_of(node))
 }
 
@@ -45,7 +59,9 @@ pub(super) fn has_followed(
 /// Whether a server is a replica that has just received data.
 pub(super) fn follows_closely(server: RedisServerView) -> bool {
     server.part == RedisRole::Replica { linked: true }
-        && server.silence.is_some_and(|silence| silence <= COUNTS_WITHIN)
+        && server
+            .silence
+            .is_some_and(|silence| silence <= COUNTS_WITHIN)
 }
 
 /// Returns a lower bound on a replica's last contact with its primary. The data that it received then may be much older.

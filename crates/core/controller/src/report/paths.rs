@@ -39,8 +39,13 @@ pub enum PathFault {
 }
 
 impl PathFault {
-    pub const ALL: [Self; 5] =
-        [Self::NoCarrier, Self::LostRoute, Self::NoRoute, Self::GatewaySilent, Self::TargetSilent];
+    pub const ALL: [Self; 5] = [
+        Self::NoCarrier,
+        Self::LostRoute,
+        Self::NoRoute,
+        Self::GatewaySilent,
+        Self::TargetSilent,
+    ];
 
     /// Whether it is a fault in any network. A closed network has no route, and a probe target can die.
     pub const fn is_certain(self) -> bool {

@@ -7,36 +7,47 @@ use twinsite_model::{NodeId, State};
 /// while its fault lasts. The result is empty for a server that does not respond to its own node.
 pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -> Vec<String> {
     let own = reports.iter().find(|report| report.node == node);
-    let (Some(spec), Some(server)) = (&state.spec, own.and_then(|report| report.redis.server)) else {
+    let (Some(spec), Some(server)) = (&state.spec, own.and_then(|report| report.redis.server))
+    else {
         return Vec::new();
     };
-    let is_primary = state.redis.usable().is_some_and(|primary| primary.node == node);
+    let is_primary = state
+        .redis
+        .usable()
+        .is_some_and(|primary| primary.node == node);
     let disk = server.condition.disk_failing.map(|_| DISK_FAILS.to_owned());
     let hosts = reports.iter().filter_map(|report| {
-        host_fault(spec.node(report.node)?.name.as_str(), &report.redis, node, is_primary)
+        host_fault(
+            spec.node(report.node)?.name.as_str(),
+            &report.redis,
+            node,
+            is_primary,
+        )
     });
     let (exhausted, low) = match server.condition.memory {
         RedisMemory::Sufficient => (None, None),
         RedisMemory::Low => (None, Some(MEMORY_LOW.to_owned())),
         RedisMemory::Exhausted => (Some(MEMORY_EXHAUSTED.to_owned()), None),
     };
-    disk.into_iter().chain(exhausted).chain(hosts).chain(low).collect()
+    disk.into_iter()
+        .chain(exhausted)
+        .chain(hosts)
+        .chain(low)
+        .collect()
 }
 
 pub(crate) const DISK_FAILS: &str = "it cannot write to its disk; free space in its `dir`, then send it `BGREWRITEAOF`, and see `journalctl -u redis-server@twinsite`";
-const MEMORY_EXHAUSTED: &str =
-    "it has reached `maxmemory` and rejects writes; raise `maxmemory` on all servers, or delete keys";
-const MEMORY_LOW: &str =
-    "it is close to `maxmemory`, where it evicts keys or rejects writes; raise `maxmemory` on all servers";
+const MEMORY_EXHAUSTED: &str = "it has reached `maxmemory` and rejects writes; raise `maxmemory` on all servers, or delete keys";
+const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or rejects writes; raise `maxmemory` on all servers";
 
 /// Describes why the meeting servers on a host cannot use a server.
 fn host_fault(host: &str, seen: &RedisView, node: NodeId, is_primary: bool) -> Option<String> {
     match seen.access.get(&node) {
         Some(RedisAccess::Failed { cause, .. }) => Some(access_fault(host, *cause)),
         _ if !is_primary => None,
-        _ if seen.endpoint_silent => {
-            Some(format!("the endpoint on {host} does not run; start `twinsite-redis-endpoint` there"))
-        }
+        _ if seen.endpoint_silent => Some(format!(
+            "the endpoint on {host} does not run; start `twinsite-redis-endpoint` there"
+        )),
         _ if seen.endpoint_waits => Some(format!(
             "the endpoint on {host} cannot use it; see `journalctl -u twinsite-redis-endpoint` there"
         )),
@@ -47,7 +58,9 @@ fn host_fault(host: &str, seen: &RedisView, node: NodeId, is_primary: bool) -> O
 pub(crate) fn access_fault(host: &str, cause: RedisAccessFailure) -> String {
     match cause {
         RedisAccessFailure::Connection => {
-            format!("{host} does not reach it; check the network, the firewall and the server's `bind`")
+            format!(
+                "{host} does not reach it; check the network, the firewall and the server's `bind`"
+            )
         }
         RedisAccessFailure::Login => format!(
             "{host} cannot log in to it; correct credentials/redis.password there, and restart the node and the endpoint"

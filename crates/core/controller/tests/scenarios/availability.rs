@@ -11,7 +11,14 @@ const CANDIDATES: [NodeId; 4] = [GRA_1, GRA_2, SBG_1, SBG_2];
 
 /// Returns the nodes that got the address since history entry `from`, in order.
 fn owners_since(cluster: &Cluster, from: usize) -> Vec<NodeId> {
-    cluster.core.state.history.iter().skip(from).map(|operation| operation.target).collect()
+    cluster
+        .core
+        .state
+        .history
+        .iter()
+        .skip(from)
+        .map(|operation| operation.target)
+        .collect()
 }
 
 #[test]
@@ -20,7 +27,9 @@ fn a_site_without_healthy_upstreams_replaces_a_lost_site() {
     cluster.fail_upstreams("sbg");
     cluster.run(2 * SECOND);
     cluster.silent.extend([GRA_1, GRA_2]);
-    let took = cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(GRA_1));
+    let took = cluster.run_until("the next owner", |cluster| {
+        cluster.owner_node() != Some(GRA_1)
+    });
     assert!(took < cluster.wait() + SECOND, "{took:?}");
     assert!([SBG_1, SBG_2].contains(&cluster.owner_node().unwrap()));
 }
@@ -35,7 +44,11 @@ fn first_placement_waits_a_bounded_time_for_readiness() {
     cluster.run(SECOND / 2);
     cluster.unprobed.clear();
     cluster.run_until("an owner", Cluster::is_settled);
-    assert_eq!(cluster.owner_node(), Some(GRA_1), "the preferred node, not the fastest one");
+    assert_eq!(
+        cluster.owner_node(),
+        Some(GRA_1),
+        "the preferred node, not the fastest one"
+    );
 
     let mut cluster = Cluster::unplaced(|_| {});
     cluster.unprobed.extend(CANDIDATES);
@@ -50,12 +63,23 @@ fn an_address_no_node_can_hold_is_retried_with_back_off() {
     cluster.unable.extend(CANDIDATES);
     cluster.run(4 * SECOND);
     let tried = owners_since(&cluster, before);
-    assert_eq!(tried, [GRA_2, SBG_1, SBG_2, GRA_1], "after a failure the other site is next");
+    assert_eq!(
+        tried,
+        [GRA_2, SBG_1, SBG_2, GRA_1],
+        "after a failure the other site is next"
+    );
     cluster.run(60 * SECOND);
     let tried = owners_since(&cluster, before).len();
     assert!((4..=20).contains(&tried), "{tried} moves in a minute");
-    let alarm = Alarm::NotServed { ip: ip(), obstacle: Obstacle::OwnersFailed { applied: None } };
-    assert!(cluster.notices.contains(&Notice::AlarmRaised(alarm)), "{:?}", cluster.notices);
+    let alarm = Alarm::NotServed {
+        ip: ip(),
+        obstacle: Obstacle::OwnersFailed { applied: None },
+    };
+    assert!(
+        cluster.notices.contains(&Notice::AlarmRaised(alarm)),
+        "{:?}",
+        cluster.notices
+    );
     // One node can hold it again: it gets the address in the next round and keeps it.
     cluster.unable.remove(&GRA_2);
     cluster.run_until("an owner that holds it", |cluster| {
@@ -73,7 +97,11 @@ fn a_changed_specification_resets_the_back_off() {
     cluster.unable.clear();
     let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.floating_ips[0].failback = Failback::Never;
-    cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: spec.into() })).unwrap();
+    cluster
+        .request(OperatorAction::Propose(Command::ApplySpec {
+            spec: spec.into(),
+        }))
+        .unwrap();
     let took = cluster.run_until("an owner that holds it", Cluster::is_settled);
     assert!(took < 2 * SECOND, "{took:?}");
 }
@@ -88,7 +116,11 @@ fn an_unreachable_address_moves_to_a_reachable_node() {
     let last = cluster.core.state.history.back().unwrap();
     assert_eq!(last.reason, Reason::Unreachable);
     cluster.run(30 * SECOND);
-    assert_eq!(cluster.core.state.history.back().unwrap().reason, Reason::Unreachable, "it stays there");
+    assert_eq!(
+        cluster.core.state.history.back().unwrap().reason,
+        Reason::Unreachable,
+        "it stays there"
+    );
 }
 
 #[test]
@@ -96,8 +128,9 @@ fn an_unreachable_routed_address_moves_once_an_hour() {
     let mut cluster = Cluster::new(|spec| spec.floating_ips[0].provider = ProviderKind::Ovh);
     cluster.run(5 * SECOND);
     cluster.unreachable.extend(CANDIDATES);
-    let took =
-        cluster.run_until_within("the move", 70 * SECOND, |cluster| cluster.owner_node() != Some(GRA_1));
+    let took = cluster.run_until_within("the move", 70 * SECOND, |cluster| {
+        cluster.owner_node() != Some(GRA_1)
+    });
     assert!(took > 60 * SECOND, "{took:?}");
     cluster.run_until("the end of the move", Cluster::is_settled);
     let owner = cluster.owner();
@@ -135,7 +168,10 @@ fn leadership_stays_while_an_address_is_unreachable() {
     cluster.run(60 * SECOND);
     cluster.transfers = 0;
     cluster.run(30 * SECOND);
-    assert!(cluster.transfers > 0, "an address that is reached nowhere does not keep leadership in place");
+    assert!(
+        cluster.transfers > 0,
+        "an address that is reached nowhere does not keep leadership in place"
+    );
 }
 
 #[test]
@@ -159,7 +195,11 @@ fn an_address_unreachable_everywhere_tries_each_node_once_in_a_round() {
     cluster.run(60 * SECOND);
     assert_eq!(owners_since(&cluster, before).len(), 3);
     cluster.run(observation(4));
-    assert_eq!(owners_since(&cluster, before).len(), 7, "the third round waits for four minutes");
+    assert_eq!(
+        owners_since(&cluster, before).len(),
+        7,
+        "the third round waits for four minutes"
+    );
 }
 
 #[test]
@@ -195,7 +235,12 @@ fn downtime_after_crashes(mut cluster: Cluster, missing: Option<NodeId>) -> Dura
 fn with_another_version(node: NodeId) -> Cluster {
     let mut cluster = Cluster::new(|_| {});
     let (incarnation, version) = (Incarnation(900), "0.0.1-other".to_owned());
-    cluster.commit(Command::RecordIncarnation { node, incarnation, format_max: Format::NEWEST, version });
+    cluster.commit(Command::RecordIncarnation {
+        node,
+        incarnation,
+        format_max: Format::NEWEST,
+        version,
+    });
     cluster
 }
 
@@ -225,8 +270,14 @@ fn a_node_that_cannot_receive_gets_no_address() {
     cluster.record_incarnation(WITNESS, 501);
     cluster.run(2 * SECOND);
     cluster.silent.insert(GRA_1);
-    cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(GRA_1));
-    assert_eq!(cluster.owner_node(), Some(SBG_1), "gra-2 is nearer, and does not hear what is agreed");
+    cluster.run_until("the next owner", |cluster| {
+        cluster.owner_node() != Some(GRA_1)
+    });
+    assert_eq!(
+        cluster.owner_node(),
+        Some(SBG_1),
+        "gra-2 is nearer, and does not hear what is agreed"
+    );
     let alarm = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::NoStandby { .. }));
     assert!(!cluster.notices.iter().any(alarm));
     assert!(Incarnation(501) <= cluster.core.state.nodes[&WITNESS].incarnation);
@@ -238,7 +289,11 @@ fn clients_veto_a_move_only_at_the_silent_port() {
     cluster.unreachable.insert(GRA_1);
     cluster.client_port = Some(80);
     cluster.run(30 * SECOND);
-    assert_eq!(cluster.owner_node(), Some(GRA_1), "only the observers are blocked");
+    assert_eq!(
+        cluster.owner_node(),
+        Some(GRA_1),
+        "only the observers are blocked"
+    );
     cluster.client_port = Some(443);
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     assert!(took < 5 * SECOND, "{took:?}");
@@ -248,10 +303,14 @@ fn clients_veto_a_move_only_at_the_silent_port() {
 fn a_formerly_unreachable_node_replaces_a_lost_owner_promptly() {
     let mut cluster = Cluster::new(|spec| spec.floating_ips[0].sites.truncate(1));
     cluster.unreachable.insert(GRA_1);
-    cluster.run_until("the move", |cluster| cluster.owner_node() == Some(GRA_2) && cluster.is_settled());
+    cluster.run_until("the move", |cluster| {
+        cluster.owner_node() == Some(GRA_2) && cluster.is_settled()
+    });
     cluster.unreachable.clear();
     cluster.silent.insert(GRA_2);
-    let took = cluster.run_until("the failover", |cluster| cluster.owner_node() == Some(GRA_1));
+    let took = cluster.run_until("the failover", |cluster| {
+        cluster.owner_node() == Some(GRA_1)
+    });
     assert!(took < cluster.wait() + SECOND, "{took:?}");
 }
 
@@ -271,5 +330,10 @@ fn a_repaired_node_gets_an_unserved_address_without_a_pause() {
 
 /// Time for which a test watches that no move happens. Only a strict run watches for more than two minutes.
 fn observation(minutes: u32) -> Duration {
-    60 * SECOND * if twinsite_test_support::is_strict() { minutes } else { 2 }
+    60 * SECOND
+        * if twinsite_test_support::is_strict() {
+            minutes
+        } else {
+            2
+        }
 }

@@ -2,7 +2,9 @@
 
 use crate::cluster::{Cluster, WITNESS};
 use std::time::Duration;
-use twinsite_controller::{Controller, ControllerEffect, FaultKind, Input, OperatorAction, ProposalFailure};
+use twinsite_controller::{
+    Controller, ControllerEffect, FaultKind, Input, OperatorAction, ProposalFailure,
+};
 use twinsite_model::{BootTime, Command, Format};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -11,7 +13,12 @@ const PAUSE: Duration = Duration::from_secs(40);
 
 /// Pauses the cluster, and returns the true time of the request.
 fn pause(cluster: &mut Cluster) -> Duration {
-    cluster.request(OperatorAction::Pause { duration: Some(PAUSE), reason: "update".to_owned() }).unwrap();
+    cluster
+        .request(OperatorAction::Pause {
+            duration: Some(PAUSE),
+            reason: "update".to_owned(),
+        })
+        .unwrap();
     cluster.now
 }
 
@@ -25,7 +32,9 @@ fn assert_pause_keeps_its_length(cluster: &mut Cluster, began: Duration) {
 
 #[track_caller]
 fn assert_time_is_the_wall_clock(cluster: &mut Cluster) {
-    cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap();
+    cluster
+        .request(OperatorAction::Propose(Command::ResetBreaker))
+        .unwrap();
     assert_eq!(cluster.core.state.wall, cluster.wall());
 }
 
@@ -34,7 +43,9 @@ fn a_short_step_leaves_no_trace() {
     let mut cluster = Cluster::new(|_| {});
     let began = pause(&mut cluster);
     cluster.wall_ahead = YEAR;
-    cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap();
+    cluster
+        .request(OperatorAction::Propose(Command::ResetBreaker))
+        .unwrap();
     cluster.run(6 * SECOND);
     cluster.wall_ahead = 0;
     assert_time_is_the_wall_clock(&mut cluster);
@@ -72,9 +83,19 @@ fn a_follower_that_started_with_a_wrong_clock_keeps_the_pause() {
     let began = pause(&mut cluster);
     let mut follower = Controller::new(WITNESS);
     let wrong = cluster.wall().plus(Duration::from_millis(YEAR));
-    follower.step(BootTime(cluster.now), wrong, &cluster.core.state, Input::Applied);
+    follower.step(
+        BootTime(cluster.now),
+        wrong,
+        &cluster.core.state,
+        Input::Applied,
+    );
     cluster.record_incarnation(WITNESS, 9_000);
-    follower.step(BootTime(cluster.now), wrong, &cluster.core.state, Input::Applied);
+    follower.step(
+        BootTime(cluster.now),
+        wrong,
+        &cluster.core.state,
+        Input::Applied,
+    );
     let elected = cluster.core.begin_term(WITNESS);
     (cluster.core.leader, cluster.wall_ahead) = (follower, YEAR);
     cluster.send(elected);
@@ -85,7 +106,9 @@ fn a_follower_that_started_with_a_wrong_clock_keeps_the_pause() {
 fn a_clock_that_the_majority_contradicts_is_not_followed() {
     let mut cluster = Cluster::new(|_| {});
     let mut report = cluster.core.basic_report(WITNESS);
-    report.faults.insert(FaultKind::Clock, "the clock is ahead".to_owned());
+    report
+        .faults
+        .insert(FaultKind::Clock, "the clock is ahead".to_owned());
     cluster.silent.insert(WITNESS);
     cluster.send(Input::Report(Box::new(report)));
     cluster.wall_ahead = YEAR;
@@ -101,14 +124,27 @@ fn nothing_else_is_proposed_until_a_correction_is_applied() {
     cluster.now += 2 * SECOND;
     let effects = cluster.decide(Input::Tick);
     let mut proposals = effects.iter().filter_map(|effect| match effect {
-        ControllerEffect::Propose { ticket, proposal, .. } => Some((*ticket, &proposal.command)),
+        ControllerEffect::Propose {
+            ticket, proposal, ..
+        } => Some((*ticket, &proposal.command)),
         _ => None,
     });
     let (ticket, command) = proposals.next().unwrap();
-    assert!(matches!(command, Command::CorrectClock { .. }), "{command:?}");
+    assert!(
+        matches!(command, Command::CorrectClock { .. }),
+        "{command:?}"
+    );
     assert_eq!(proposals.next(), None);
-    cluster.send(Input::ProposalDone { ticket, outcome: Err(ProposalFailure::Unknown) });
-    assert!(cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap_err().retryable());
+    cluster.send(Input::ProposalDone {
+        ticket,
+        outcome: Err(ProposalFailure::Unknown),
+    });
+    assert!(
+        cluster
+            .request(OperatorAction::Propose(Command::ResetBreaker))
+            .unwrap_err()
+            .retryable()
+    );
     cluster.run(SECOND);
     assert_time_is_the_wall_clock(&mut cluster);
 }
@@ -118,19 +154,32 @@ fn other_tasks_propose_no_time_ahead_of_the_cluster() {
     let mut cluster = Cluster::new(|_| {});
     let (now, right) = (BootTime(cluster.now), cluster.wall());
     cluster.wall_ahead = YEAR;
-    assert_eq!(cluster.core.leader.proposal_time(now, cluster.wall()), right);
+    assert_eq!(
+        cluster.core.leader.proposal_time(now, cluster.wall()),
+        right
+    );
 }
 
 #[test]
 fn an_earlier_format_follows_a_step_without_a_correction() {
     let mut cluster = Cluster::new(|_| {});
     cluster.core.state.format = Format::SCALE;
-    cluster.core.state.nodes.values_mut().for_each(|recorded| recorded.format_max = Format::SCALE);
+    cluster
+        .core
+        .state
+        .nodes
+        .values_mut()
+        .for_each(|recorded| recorded.format_max = Format::SCALE);
     cluster.wall_ahead = YEAR;
     assert_time_is_the_wall_clock(&mut cluster);
     cluster.wall_ahead = 0;
     let began = pause(&mut cluster);
     cluster.run((began + PAUSE * 8 / 7 + SECOND).saturating_sub(cluster.now));
     assert_eq!(cluster.core.state.pause, None);
-    assert!(!cluster.proposed.iter().any(|command| matches!(command, Command::CorrectClock { .. })));
+    assert!(
+        !cluster
+            .proposed
+            .iter()
+            .any(|command| matches!(command, Command::CorrectClock { .. }))
+    );
 }

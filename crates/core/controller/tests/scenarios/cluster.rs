@@ -4,19 +4,21 @@ use crate::network::Network;
 use crate::redis::Servers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use twinsite_controller::in_memory::{InMemoryCluster, Output, ProviderCalls, release, start_command};
+use twinsite_controller::in_memory::{
+    InMemoryCluster, Output, ProviderCalls, release, start_command,
+};
 use twinsite_controller::report::QuorumGap;
 use twinsite_controller::{
-    CallId, CertificateView, ControllerEffect, Explanation, FloatingIpView, Input, NodeReport, Notice,
-    OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan, ProviderView,
-    ReleaseSource, RenewalAnswer, UpstreamView,
+    CallId, CertificateView, ControllerEffect, Explanation, FloatingIpView, Input, NodeReport,
+    Notice, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan,
+    ProviderView, ReleaseSource, RenewalAnswer, UpstreamView,
 };
 use twinsite_model::spec::{SessionsSpec, from_toml};
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    BootTime, CertificateSerial, ClusterSpec, Command, FloatingIpName, HardwareAddress, Incarnation,
-    MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Owner, Profile, Proposal, ProviderCallOutcome,
-    Revision, SafetyRule, State, Step, WallTime,
+    BootTime, CertificateSerial, ClusterSpec, Command, FloatingIpName, HardwareAddress,
+    Incarnation, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Owner, Profile, Proposal,
+    ProviderCallOutcome, Revision, SafetyRule, State, Step, WallTime,
 };
 
 /// Length of one time step.
@@ -137,13 +139,25 @@ pub(crate) struct Cluster {
 impl Provider {
     /// Makes the node's assigned provider call, if any, and queries the routing.
     fn observe(&mut self, node: NodeId, entry: &FloatingIpState, view: &mut FloatingIpView) {
-        let unable = |why: &str| Some(ProviderView::Unable { why: why.to_owned() });
+        let unable = |why: &str| {
+            Some(ProviderView::Unable {
+                why: why.to_owned(),
+            })
+        };
         if self.unseen_by.contains(&node) {
             view.provider = unable("no answer");
             return;
         }
-        let outcome = if self.refuses { ProviderCallOutcome::Refused } else { ProviderCallOutcome::Accepted };
-        match self.serves.then(|| self.calls.make(node, entry, outcome)).flatten() {
+        let outcome = if self.refuses {
+            ProviderCallOutcome::Refused
+        } else {
+            ProviderCallOutcome::Accepted
+        };
+        match self
+            .serves
+            .then(|| self.calls.make(node, entry, outcome))
+            .flatten()
+        {
             Some(_) if self.slow => self.busy = true,
             to => self.to = to.or(self.to),
         }
@@ -192,7 +206,10 @@ impl Cluster {
             announcement_reader: None,
             drains: true,
             lets_go: true,
-            provider: Provider { serves: true, ..Provider::default() },
+            provider: Provider {
+                serves: true,
+                ..Provider::default()
+            },
             redis: Servers::default(),
             network: Network::default(),
             quorum_gap: None,
@@ -224,7 +241,9 @@ impl Cluster {
 
     /// Commits a command that the controller did not propose.
     pub(crate) fn commit(&mut self, command: Command) {
-        let applied = self.core.commit(&Proposal::by_controller(self.wall(), command));
+        let applied = self
+            .core
+            .commit(&Proposal::by_controller(self.wall(), command));
         assert!(applied.result.is_ok(), "{:?}", applied.result);
         self.send(Input::Applied);
     }
@@ -315,7 +334,11 @@ impl Cluster {
     ) -> Duration {
         let began = self.now;
         while !holds(self) {
-            assert!(self.since(began) < limit, "waited in vain: {what}; {:?}", self.running());
+            assert!(
+                self.since(began) < limit,
+                "waited in vain: {what}; {:?}",
+                self.running()
+            );
             self.run(STEP);
         }
         self.since(began)
@@ -329,7 +352,10 @@ impl Cluster {
     /// Sends a report from every live node, and a renewal or release from every live owner.
     fn beat(&mut self) {
         for node in [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS] {
-            let is_late = self.reports_from.get(&node).is_some_and(|from| self.now < *from);
+            let is_late = self
+                .reports_from
+                .get(&node)
+                .is_some_and(|from| self.now < *from);
             if !is_late
                 && !self.silent.contains(&node)
                 && self.core.state.spec.as_ref().unwrap().node(node).is_some()
@@ -352,7 +378,12 @@ impl Cluster {
 
     /// Whether the owner's incarnation is current and not silent.
     fn acts(&self, owner: &Owner) -> bool {
-        let recorded = self.core.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
+        let recorded = self
+            .core
+            .state
+            .nodes
+            .get(&owner.node)
+            .map(|recorded| recorded.incarnation);
         !self.silent.contains(&owner.node) && recorded == Some(owner.incarnation)
     }
 
@@ -366,20 +397,28 @@ impl Cluster {
             report.announced.clone_from(&self.announced);
         }
         let ends = self.wall().plus(Duration::from_hours(365 * 24));
-        report.certificate = Some(CertificateView { serial: serial(node), ends, authority_ends: ends });
-        report.quorum_gap = self
-            .quorum_gap
-            .map(|(began, ended)| QuorumGap { began: self.since(began), ended: self.since(ended) });
+        report.certificate = Some(CertificateView {
+            serial: serial(node),
+            ends,
+            authority_ends: ends,
+        });
+        report.quorum_gap = self.quorum_gap.map(|(began, ended)| QuorumGap {
+            began: self.since(began),
+            ended: self.since(ended),
+        });
         report.draining = self.emptied.contains(&node);
-        report.not_ready =
-            self.unprobed.contains(&node).then(|| "no upstream has been probed yet".to_owned());
+        report.not_ready = self
+            .unprobed
+            .contains(&node)
+            .then(|| "no upstream has been probed yet".to_owned());
         let spec = self.core.state.spec.as_ref().unwrap();
         report.peers_heard = spec.nodes.iter().map(|node| node.id).collect();
         if spec.node(node).unwrap().kind.serves() {
             let view = |upstream: &twinsite_model::spec::UpstreamSpec| UpstreamView {
                 upstream: upstream.name.clone(),
                 healthy: !self.sick.contains(upstream.name.as_str())
-                    && (!self.cut_off.contains(&node) || upstream.site == spec.node(node).unwrap().site),
+                    && (!self.cut_off.contains(&node)
+                        || upstream.site == spec.node(node).unwrap().site),
                 detail: "probed".to_owned(),
                 age: Duration::ZERO,
             };
@@ -390,27 +429,36 @@ impl Cluster {
             let why = || "it has no certificate for clients".to_owned();
             let seen = report.floating_ips.entry(ip.clone()).or_default();
             seen.unable = self.expired.contains(&node).then(why);
-            if spec.floating_ip(ip).is_some_and(|ip| ip.provider.needs_calls()) {
+            if spec
+                .floating_ip(ip)
+                .is_some_and(|ip| ip.provider.needs_calls())
+            {
                 self.provider.observe(node, entry, seen);
             }
             if owner.node == node {
                 seen.foreign_host = self.foreign_host;
-                seen.last_clients.extend(self.client_port.map(|port| (port, Duration::ZERO)));
+                seen.last_clients
+                    .extend(self.client_port.map(|port| (port, Duration::ZERO)));
                 seen.held.take_if(|_| self.unable.contains(&node));
                 seen.drained.take_if(|_| !self.drains);
-            } else if self.outside && (self.unreachable.contains(&owner.node) || !self.acts(owner)) {
+            } else if self.outside && (self.unreachable.contains(&owner.node) || !self.acts(owner))
+            {
                 seen.outside = Some(OutsideView::Silent {
                     port: Some(80),
                     detail: "no answer within 1000 ms".to_owned(),
                 });
             } else if self.outside {
-                seen.outside = Some(OutsideView::Answered { node: owner.node, token: owner.token });
+                seen.outside = Some(OutsideView::Answered {
+                    node: owner.node,
+                    token: owner.token,
+                });
             }
         }
         if spec.node(node).unwrap().kind.serves() && !spec.redis.is_default() {
             report.redis = self.redis.as_seen(node, &self.core.state, self.now);
         }
-        self.network.observe(&self.core.state, self.now, &mut report);
+        self.network
+            .observe(&self.core.state, self.now, &mut report);
         report
     }
 
@@ -420,9 +468,14 @@ impl Cluster {
     }
 
     /// Sends an operator request, and lets time pass until it has a response.
-    pub(crate) fn request(&mut self, action: OperatorAction) -> Result<OperatorAnswer, OperatorRefusal> {
+    pub(crate) fn request(
+        &mut self,
+        action: OperatorAction,
+    ) -> Result<OperatorAnswer, OperatorRefusal> {
         let call = self.submit(action);
-        self.run_until("the response", |cluster| cluster.answers.contains_key(&call));
+        self.run_until("the response", |cluster| {
+            cluster.answers.contains_key(&call)
+        });
         self.answers.remove(&call).unwrap()
     }
 
@@ -436,16 +489,25 @@ impl Cluster {
             preconditions: Vec::new(),
             action,
         };
-        self.send(Input::Operator { call, request: Box::new(request) });
+        self.send(Input::Operator {
+            call,
+            request: Box::new(request),
+        });
         call
     }
 
     pub(crate) fn plan(&self, request: &MoveRequest) -> Plan {
-        self.core.leader.plan(BootTime(self.now), self.wall(), &self.core.state, request).unwrap()
+        self.core
+            .leader
+            .plan(BootTime(self.now), self.wall(), &self.core.state, request)
+            .unwrap()
     }
 
     pub(crate) fn explain(&self) -> Explanation {
-        self.core.leader.explain(BootTime(self.now), self.wall(), &self.core.state, &ip()).unwrap()
+        self.core
+            .leader
+            .explain(BootTime(self.now), self.wall(), &self.core.state, &ip())
+            .unwrap()
     }
 
     /// Returns the routing that the leader reports to the nodes.
@@ -485,18 +547,32 @@ impl Cluster {
 
     /// Returns the number of moves that this leader and its predecessors proposed.
     pub(crate) fn moves_wanted(&self) -> usize {
-        self.proposed.iter().filter(|command| matches!(command, Command::BeginOperation { .. })).count()
+        self.proposed
+            .iter()
+            .filter(|command| matches!(command, Command::BeginOperation { .. }))
+            .count()
     }
 
     /// Makes every upstream of a site unhealthy.
     pub(crate) fn fail_upstreams(&mut self, site: &str) {
-        self.sick.extend((1..=3).map(|number| format!("{site}-meet-{number}")));
+        self.sick
+            .extend((1..=3).map(|number| format!("{site}-meet-{number}")));
     }
 }
 
 /// Builds an operator's move request.
-pub(crate) fn move_request(kind: MoveKind, to: MoveTarget, overrides: &[SafetyRule]) -> MoveRequest {
-    MoveRequest { ip: ip(), kind, to, overrides: overrides.to_vec(), closes: false }
+pub(crate) fn move_request(
+    kind: MoveKind,
+    to: MoveTarget,
+    overrides: &[SafetyRule],
+) -> MoveRequest {
+    MoveRequest {
+        ip: ip(),
+        kind,
+        to,
+        overrides: overrides.to_vec(),
+        closes: false,
+    }
 }
 
 fn serial(node: NodeId) -> CertificateSerial {

@@ -22,7 +22,10 @@ fn drilling() -> Cluster {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(2));
     let begun = cluster.request(begin(&cluster, SBG_2, LENGTH));
-    assert!(matches!(begun, Ok(OperatorAnswer::Done { .. })), "{begun:?}");
+    assert!(
+        matches!(begun, Ok(OperatorAnswer::Done { .. })),
+        "{begun:?}"
+    );
     cluster
 }
 
@@ -35,10 +38,16 @@ fn last(cluster: &Cluster) -> (DrillOutcome, &str) {
 fn an_operator_begins_a_drill_and_its_runner_ends_it() {
     let mut cluster = drilling();
     let running = cluster.core.state.drill.clone().unwrap();
-    assert_eq!((running.by.as_str(), running.runner), ("operator anna", SBG_2));
+    assert_eq!(
+        (running.by.as_str(), running.runner),
+        ("operator anna", SBG_2)
+    );
     assert_eq!(running.until.since(running.since), LENGTH);
     let refused = cluster.request(begin(&cluster, SBG_1, LENGTH)).unwrap_err();
-    assert_eq!(refused, OperatorRefusal::Refused(Refusal::DrillRunning(running.id)));
+    assert_eq!(
+        refused,
+        OperatorRefusal::Refused(Refusal::DrillRunning(running.id))
+    );
     let summary = "{}".to_owned();
     let end = OperatorAction::Propose(Command::EndDrill {
         drill: running.id,
@@ -48,7 +57,9 @@ fn an_operator_begins_a_drill_and_its_runner_ends_it() {
     assert!(cluster.request(end).is_ok());
     assert_eq!(last(&cluster), (DrillOutcome::Passed, "{}"));
     assert_eq!(
-        cluster.request(OperatorAction::StopDrill { reason: String::new() }),
+        cluster.request(OperatorAction::StopDrill {
+            reason: String::new()
+        }),
         Err(OperatorRefusal::NoDrill)
     );
 }
@@ -72,26 +83,36 @@ fn a_drill_is_abandoned_at_its_deadline() {
 fn a_drill_is_abandoned_when_its_runner_restarts() {
     let mut cluster = drilling();
     cluster.record_incarnation(SBG_2, 4_001);
-    cluster.run_until("it is abandoned", |cluster| cluster.core.state.drill.is_none());
+    cluster.run_until("it is abandoned", |cluster| {
+        cluster.core.state.drill.is_none()
+    });
     assert_eq!(last(&cluster).0, DrillOutcome::Abandoned);
 }
 
 #[test]
 fn a_stop_notifies_the_runner_or_abandons_the_drill() {
     let mut cluster = drilling();
-    let stop = || OperatorAction::StopDrill { reason: "a big meeting".to_owned() };
+    let stop = || OperatorAction::StopDrill {
+        reason: "a big meeting".to_owned(),
+    };
     assert!(cluster.request(stop()).is_ok());
     let running = cluster.core.state.drill.clone().unwrap();
     assert_eq!(
         running.stop.map(|stop| (stop.by, stop.reason)),
         Some(("anna".into(), "a big meeting".into()))
     );
-    assert!(matches!(cluster.request(stop()), Ok(OperatorAnswer::Unchanged { .. })));
+    assert!(matches!(
+        cluster.request(stop()),
+        Ok(OperatorAnswer::Unchanged { .. })
+    ));
 
     let mut cluster = drilling();
     cluster.silent.insert(SBG_2);
     cluster.run(Duration::from_secs(2));
-    assert!(cluster.core.state.drill.is_some(), "silence alone ends no drill");
+    assert!(
+        cluster.core.state.drill.is_some(),
+        "silence alone ends no drill"
+    );
     assert!(cluster.request(stop()).is_ok());
     assert_eq!(last(&cluster).0, DrillOutcome::Abandoned);
 }
@@ -114,14 +135,28 @@ fn no_drill_begins_in_an_unhealthy_cluster() {
 fn a_runner_must_be_the_current_incarnation() {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(2));
-    let OperatorAction::BeginDrill { name, person, runner, timeout, .. } = begin(&cluster, WITNESS, LENGTH)
+    let OperatorAction::BeginDrill {
+        name,
+        person,
+        runner,
+        timeout,
+        ..
+    } = begin(&cluster, WITNESS, LENGTH)
     else {
         unreachable!()
     };
-    let of_an_earlier_incarnation =
-        OperatorAction::BeginDrill { name, person, runner, incarnation: Incarnation(1), timeout };
+    let of_an_earlier_incarnation = OperatorAction::BeginDrill {
+        name,
+        person,
+        runner,
+        incarnation: Incarnation(1),
+        timeout,
+    };
     let refused = cluster.request(of_an_earlier_incarnation).unwrap_err();
-    assert_eq!(refused, OperatorRefusal::Refused(Refusal::UnknownNode(WITNESS)));
+    assert_eq!(
+        refused,
+        OperatorRefusal::Refused(Refusal::UnknownNode(WITNESS))
+    );
     assert!(cluster.request(begin(&cluster, WITNESS, LENGTH)).is_ok());
 }
 
@@ -129,7 +164,9 @@ fn a_runner_must_be_the_current_incarnation() {
 fn after_a_failure(mut cluster: Cluster) -> (Vec<Command>, Option<NodeId>, Duration) {
     let before = cluster.proposed.len();
     cluster.silent.insert(GRA_1);
-    let took = cluster.run_until("the address moves", |cluster| cluster.owner_node() != Some(GRA_1));
+    let took = cluster.run_until("the address moves", |cluster| {
+        cluster.owner_node() != Some(GRA_1)
+    });
     cluster.run(Duration::from_secs(3));
     let mut proposed = cluster.proposed.split_off(before);
     proposed.retain(|command| !matches!(command, Command::EndDrill { .. }));
@@ -154,5 +191,10 @@ fn a_failure_in_the_middle_of_a_drill_is_handled_as_always() {
     quiet.run(Duration::from_secs(2));
     let (drilled, quiet) = (after_a_failure(drilling()), after_a_failure(quiet));
     assert_eq!(drilled, quiet);
-    assert!(quiet.0.iter().any(|command| matches!(command, Command::BeginOperation { .. })));
+    assert!(
+        quiet
+            .0
+            .iter()
+            .any(|command| matches!(command, Command::BeginOperation { .. }))
+    );
 }

@@ -30,7 +30,9 @@ fn cluster_with(first: &str, address: &str) -> Cluster {
         spec.floating_ips.push(entrance);
     });
     cluster.network.far_observer = Some(WITNESS);
-    cluster.run_until("a good headline", |cluster| summary(cluster).headline == Headline::Ready);
+    cluster.run_until("a good headline", |cluster| {
+        summary(cluster).headline == Headline::Ready
+    });
     cluster
 }
 
@@ -39,7 +41,11 @@ fn cluster() -> Cluster {
 }
 
 fn summary(cluster: &Cluster) -> Summary {
-    cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state).unwrap()
+    cluster
+        .core
+        .leader
+        .summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state)
+        .unwrap()
 }
 
 fn is_closed(cluster: &Cluster) -> bool {
@@ -64,13 +70,19 @@ fn a_cut_closes_it_and_a_flapping_link_must_work_for_longer() {
         cut(&mut cluster);
         let took = cluster.run_until("the closure", |cluster| {
             let is_healthy = cluster.core.state.verdict(&beyond) == Verdict::Healthy;
-            assert!(is_healthy || is_closed(cluster), "its rooms still have clients");
+            assert!(
+                is_healthy || is_closed(cluster),
+                "its rooms still have clients"
+            );
             is_closed(cluster)
         });
         assert!((3 * SECOND..4 * SECOND).contains(&took), "{took:?}");
         cluster.run(SECOND / 2);
         assert_eq!(cluster.core.state.verdict(&beyond), Verdict::Unhealthy);
-        assert!(matches!(summary(&cluster).headline, Headline::Problems(_) | Headline::NoFailover));
+        assert!(matches!(
+            summary(&cluster).headline,
+            Headline::Problems(_) | Headline::NoFailover
+        ));
         cluster.cut_off.clear();
         let took = cluster.run_until("the opening", |cluster| !is_closed(cluster));
         assert_eq!(took.as_secs(), back_off);
@@ -81,7 +93,12 @@ fn a_cut_closes_it_and_a_flapping_link_must_work_for_longer() {
 #[test]
 fn it_stays_open_during_a_pause() {
     let mut cluster = cluster();
-    cluster.request(OperatorAction::Pause { duration: None, reason: String::new() }).unwrap();
+    cluster
+        .request(OperatorAction::Pause {
+            duration: None,
+            reason: String::new(),
+        })
+        .unwrap();
     cut(&mut cluster);
     assert_stays_open(&mut cluster);
 }
@@ -107,7 +124,11 @@ fn the_only_ipv4_address_never_closes() {
     cut(&mut cluster);
     assert_stays_open(&mut cluster);
     for ip in [ip(), second()] {
-        let close = Command::CloseEntrance { ip, why: String::new(), is_manual: true };
+        let close = Command::CloseEntrance {
+            ip,
+            why: String::new(),
+            is_manual: true,
+        };
         assert!(
             cluster
                 .request(OperatorAction::Propose(close))
@@ -121,7 +142,11 @@ fn the_only_ipv4_address_never_closes() {
 #[test]
 fn a_manual_closure_lasts_until_the_first_is_lost() {
     let mut cluster = cluster();
-    let close = Command::CloseEntrance { ip: second(), why: "maintenance".to_owned(), is_manual: true };
+    let close = Command::CloseEntrance {
+        ip: second(),
+        why: "maintenance".to_owned(),
+        is_manual: true,
+    };
     cluster.request(OperatorAction::Propose(close)).unwrap();
     cluster.run(10 * SECOND);
     assert!(is_closed(&cluster));
@@ -133,11 +158,20 @@ fn a_manual_closure_lasts_until_the_first_is_lost() {
 #[test]
 fn a_fixed_address_never_moves_and_its_loss_names_the_other_entrance() {
     let mut cluster = cluster();
-    let request = MoveRequest { ip: second(), ..move_request(MoveKind::Failover, MoveTarget::Best, &[]) };
-    assert_eq!(cluster.request(OperatorAction::Move(request)), Err(OperatorRefusal::Fixed(second())));
+    let request = MoveRequest {
+        ip: second(),
+        ..move_request(MoveKind::Failover, MoveTarget::Best, &[])
+    };
+    assert_eq!(
+        cluster.request(OperatorAction::Move(request)),
+        Err(OperatorRefusal::Fixed(second()))
+    );
     cluster.silent.insert(SBG_1);
     cluster.run(10 * SECOND);
-    assert_eq!(cluster.core.state.owner(&second()).map(|owner| owner.node), Some(SBG_1));
+    assert_eq!(
+        cluster.core.state.owner(&second()).map(|owner| owner.node),
+        Some(SBG_1)
+    );
     assert_eq!(
         summary(&cluster).headline_text(&cluster.core.state),
         "DOWN: second (2001:db8::2) is not served; only clients that reach public (203.0.113.10) are"
@@ -147,7 +181,10 @@ fn a_fixed_address_never_moves_and_its_loss_names_the_other_entrance() {
 #[test]
 fn a_node_that_gives_up_each_token_gets_only_a_few_and_changes_no_forecast() {
     let mut cluster = cluster();
-    let (moves, forecast) = (cluster.core.state.moves.0, FailoverStats::of(&cluster.core.state));
+    let (moves, forecast) = (
+        cluster.core.state.moves.0,
+        FailoverStats::of(&cluster.core.state),
+    );
     let lease = cluster.core.state.spec.as_ref().unwrap().timing().lease;
     for _ in 0..30 {
         if let Some(owner) = cluster.core.state.owner(&second()).cloned() {

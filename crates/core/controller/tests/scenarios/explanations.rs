@@ -12,21 +12,47 @@ fn a_quiet_cluster_explains_itself() {
     let explanation = cluster.explain();
     assert!(explanation.by_leader);
     let owner = explanation.owner.unwrap();
-    assert_eq!((owner.node, owner.site.unwrap().as_str(), owner.heard), (GRA_1, "gra", true));
+    assert_eq!(
+        (owner.node, owner.site.unwrap().as_str(), owner.heard),
+        (GRA_1, "gra", true)
+    );
     let (_, kind, reason) = owner.made_by.unwrap();
     assert_eq!((kind, reason), (OperationKind::Placement, Reason::NoOwner));
     assert!(owner.last_grant_age.unwrap() < Duration::from_millis(50));
-    assert_eq!((explanation.moving, explanation.quiet), (None, vec![NoMoveReason::OwnerWell]));
+    assert_eq!(
+        (explanation.moving, explanation.quiet),
+        (None, vec![NoMoveReason::OwnerWell])
+    );
     assert_eq!(explanation.tolerated_failures, Some(2));
-    let ranks: Vec<_> =
-        explanation.candidates.iter().map(|candidate| (candidate.node, candidate.rank)).collect();
-    assert_eq!(ranks, [(GRA_1, Some(0)), (GRA_2, Some(1)), (SBG_1, Some(2)), (SBG_2, Some(3))]);
-    let Forecast::Possible { target, after_crash, after_silence } = explanation.failover else {
+    let ranks: Vec<_> = explanation
+        .candidates
+        .iter()
+        .map(|candidate| (candidate.node, candidate.rank))
+        .collect();
+    assert_eq!(
+        ranks,
+        [
+            (GRA_1, Some(0)),
+            (GRA_2, Some(1)),
+            (SBG_1, Some(2)),
+            (SBG_2, Some(3))
+        ]
+    );
+    let Forecast::Possible {
+        target,
+        after_crash,
+        after_silence,
+    } = explanation.failover
+    else {
         panic!("{:?}", explanation.failover)
     };
     assert_eq!(target, GRA_2);
     assert!(after_crash.about < after_silence.about && after_silence.about > cluster.wait());
-    assert_eq!((after_crash.moves, after_silence.moves), (0, 0), "no address has moved yet");
+    assert_eq!(
+        (after_crash.moves, after_silence.moves),
+        (0, 0),
+        "no address has moved yet"
+    );
 }
 
 #[test]
@@ -35,7 +61,11 @@ fn predictions_use_past_moves_once_there_are_enough() {
     let there_and_back = [SBG_1, GRA_1, SBG_1];
     for (moves, to) in there_and_back.into_iter().enumerate() {
         let request = crate::cluster::move_request(MoveKind::Switchover, MoveTarget::Node(to), &[]);
-        assert_eq!(cluster.plan(&request).predicted_outage.moves, 0, "after {moves} moves");
+        assert_eq!(
+            cluster.plan(&request).predicted_outage.moves,
+            0,
+            "after {moves} moves"
+        );
         cluster.request(OperatorAction::Move(request)).unwrap();
         cluster.run_until("the end", Cluster::is_settled);
         cluster.run(Duration::from_secs(1));
@@ -44,11 +74,19 @@ fn predictions_use_past_moves_once_there_are_enough() {
     let outage = cluster.plan(&request).predicted_outage;
     assert_eq!(outage.moves, 3);
     assert!(outage.about < Duration::from_millis(100), "{outage:?}");
-    let Forecast::Possible { after_crash, after_silence, .. } = cluster.explain().failover else {
+    let Forecast::Possible {
+        after_crash,
+        after_silence,
+        ..
+    } = cluster.explain().failover
+    else {
         panic!("impossible")
     };
     assert_eq!(after_crash.moves, 0, "no process has ended yet");
-    assert_eq!(after_silence.moves, 3, "an address arrives in the same way however it left");
+    assert_eq!(
+        after_silence.moves, 3,
+        "an address arrives in the same way however it left"
+    );
     assert!(after_silence.about > cluster.wait(), "{after_silence:?}");
 }
 
@@ -83,10 +121,22 @@ fn a_missing_standby_is_explained() {
     let mut cluster = Cluster::new(|_| {});
     cluster.silent.extend([GRA_2, SBG_1, SBG_2]);
     cluster.run(Duration::from_secs(1));
-    let Forecast::Impossible { rules, why } = cluster.explain().failover else { panic!("possible") };
+    let Forecast::Impossible { rules, why } = cluster.explain().failover else {
+        panic!("possible")
+    };
     assert_eq!(rules, []);
-    assert_eq!(why[0], "without the owner, 1 of 5 voters would be left, which is no quorum");
-    assert_eq!(why[1..], ["gra-2 is not heard", "sbg-1 is not heard", "sbg-2 is not heard"]);
+    assert_eq!(
+        why[0],
+        "without the owner, 1 of 5 voters would be left, which is no quorum"
+    );
+    assert_eq!(
+        why[1..],
+        [
+            "gra-2 is not heard",
+            "sbg-1 is not heard",
+            "sbg-2 is not heard"
+        ]
+    );
 }
 
 #[test]
@@ -94,22 +144,51 @@ fn a_node_with_an_older_format_is_explained_as_unfit() {
     let mut cluster = Cluster::new(|_| {});
     cluster.core.state.format = Format(2);
     let incarnation = cluster.core.state.nodes[&GRA_2].incarnation;
-    let report = NodeReport { format_max: Format(1), ..NodeReport::empty(GRA_2, incarnation, 1_000_000) };
+    let report = NodeReport {
+        format_max: Format(1),
+        ..NodeReport::empty(GRA_2, incarnation, 1_000_000)
+    };
     cluster.send(twinsite_controller::Input::Report(Box::new(report)));
     let explanation = cluster.explain();
-    let unfit =
-        explanation.candidates.iter().find(|candidate| candidate.node == GRA_2).unwrap().unfit.clone();
-    assert_eq!(unfit.unwrap(), "gra-2 reads format 1 at most, and the cluster uses 2: upgrade it");
-    assert!(explanation.candidates.iter().all(|candidate| candidate.node != WITNESS));
+    let unfit = explanation
+        .candidates
+        .iter()
+        .find(|candidate| candidate.node == GRA_2)
+        .unwrap()
+        .unfit
+        .clone();
+    assert_eq!(
+        unfit.unwrap(),
+        "gra-2 reads format 1 at most, and the cluster uses 2: upgrade it"
+    );
+    assert!(
+        explanation
+            .candidates
+            .iter()
+            .all(|candidate| candidate.node != WITNESS)
+    );
 }
 
 #[test]
 fn an_instance_that_several_nodes_report_counts_once() {
     use twinsite_controller::{Alarm, AnnouncedView, Drift, Notice};
     let mut cluster = Cluster::new(|_| {});
-    let (upstream, token) =
-        (crate::cluster::spec().upstreams[0].name.clone(), cluster.owner().unwrap().token);
-    cluster.announced = vec![AnnouncedView { upstream, address: [192, 0, 2, 99].into(), token }];
-    let alarm = Alarm::Drift { ip: crate::cluster::ip(), what: Drift::AnnouncedDiffers { instances: 1 } };
-    cluster.run_until("the alarm", |cluster| cluster.notices.contains(&Notice::AlarmRaised(alarm.clone())));
+    let (upstream, token) = (
+        crate::cluster::spec().upstreams[0].name.clone(),
+        cluster.owner().unwrap().token,
+    );
+    cluster.announced = vec![AnnouncedView {
+        upstream,
+        address: [192, 0, 2, 99].into(),
+        token,
+    }];
+    let alarm = Alarm::Drift {
+        ip: crate::cluster::ip(),
+        what: Drift::AnnouncedDiffers { instances: 1 },
+    };
+    cluster.run_until("the alarm", |cluster| {
+        cluster
+            .notices
+            .contains(&Notice::AlarmRaised(alarm.clone()))
+    });
 }

@@ -19,7 +19,9 @@ fn an_absent_member_holds_back_no_format_once_it_had_time_to_report() {
     let mut cluster = founded();
     cluster.run(Duration::from_millis(50));
     assert_eq!(cluster.core.state.format, Format::FIRST);
-    cluster.run_until("the newest format", |cluster| cluster.core.state.format == Format::NEWEST);
+    cluster.run_until("the newest format", |cluster| {
+        cluster.core.state.format == Format::NEWEST
+    });
 }
 
 #[test]

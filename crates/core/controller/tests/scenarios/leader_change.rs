@@ -5,7 +5,9 @@ mod transfers;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, move_request};
 use std::time::Duration;
-use twinsite_controller::{AnnouncedView, ControllerEffect, OperatorAction, ReleaseSource, election_order};
+use twinsite_controller::{
+    AnnouncedView, ControllerEffect, OperatorAction, ReleaseSource, election_order,
+};
 use twinsite_model::spec::{HumanDuration, NodeKind, NodeSpec};
 use twinsite_model::{ClusterSpec, Command, MoveKind, MoveTarget, NodeId, Outcome, Step};
 
@@ -20,32 +22,54 @@ fn a_new_leader_resumes_the_journal_at_the_recorded_step() {
     let mut cluster = Cluster::new(|_| {});
     cluster.outside = false;
     cluster
-        .request(OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[])))
+        .request(OperatorAction::Move(move_request(
+            MoveKind::Switchover,
+            MoveTarget::Node(SBG_1),
+            &[],
+        )))
         .unwrap();
     cluster.run_until("the proof", |cluster| cluster.step() == Some(Step::Verify));
     let before = cluster.running().unwrap().clone();
     let proposed = cluster.proposed.len();
     cluster.elect();
     cluster.run(Duration::from_secs(1));
-    assert_eq!(cluster.running(), Some(&before), "no step is repeated or abandoned");
+    assert_eq!(
+        cluster.running(),
+        Some(&before),
+        "no step is repeated or abandoned"
+    );
     cluster.outside = true;
     cluster.run_until("the end", Cluster::is_settled);
     let done = cluster.core.state.operation(before.id).unwrap();
     assert_eq!(done.ended.unwrap().1, Outcome::Verified);
     assert_eq!(done.steps[..6], before.steps[..6]);
-    let again =
-        |command: &&Command| matches!(command, Command::BeginOperation { .. } | Command::Assign { .. });
+    let again = |command: &&Command| {
+        matches!(
+            command,
+            Command::BeginOperation { .. } | Command::Assign { .. }
+        )
+    };
     assert_eq!(cluster.proposed[proposed..].iter().filter(again).count(), 0);
 }
 
 #[test]
 fn a_new_leader_does_not_take_missing_reports_for_a_correct_announcement() {
     let mut cluster = Cluster::new(|_| {});
-    let (upstream, token) =
-        (crate::cluster::spec().upstreams[0].name.clone(), cluster.owner().unwrap().token);
-    cluster.announced = vec![AnnouncedView { upstream, address: [192, 0, 2, 99].into(), token }];
+    let (upstream, token) = (
+        crate::cluster::spec().upstreams[0].name.clone(),
+        cluster.owner().unwrap().token,
+    );
+    cluster.announced = vec![AnnouncedView {
+        upstream,
+        address: [192, 0, 2, 99].into(),
+        token,
+    }];
     cluster
-        .request(OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[])))
+        .request(OperatorAction::Move(move_request(
+            MoveKind::Switchover,
+            MoveTarget::Node(SBG_1),
+            &[],
+        )))
         .unwrap();
     cluster.run_until("the step", |cluster| cluster.step() == Some(Step::Announce));
     cluster.elect();
@@ -62,14 +86,23 @@ fn a_new_leader_restarts_the_wait_of_a_running_fence() {
     cluster.run(Duration::from_secs(1));
     cluster.silent.insert(GRA_1);
     cluster
-        .request(OperatorAction::Move(move_request(MoveKind::Failover, MoveTarget::Node(GRA_2), &[])))
+        .request(OperatorAction::Move(move_request(
+            MoveKind::Failover,
+            MoveTarget::Node(GRA_2),
+            &[],
+        )))
         .unwrap();
     cluster.run(Duration::from_millis(200));
     assert_eq!(cluster.step(), Some(Step::Fence));
     cluster.elect();
     let wait = cluster.wait();
-    let took = cluster.run_until("the new owner", |cluster| cluster.owner_node() == Some(GRA_2));
-    assert!(took >= wait && took < wait + Duration::from_millis(60), "{took:?}, W = {wait:?}");
+    let took = cluster.run_until("the new owner", |cluster| {
+        cluster.owner_node() == Some(GRA_2)
+    });
+    assert!(
+        took >= wait && took < wait + Duration::from_millis(60),
+        "{took:?}, W = {wait:?}"
+    );
 }
 
 /// A new leader waits for all reports, except that of an owner known to have exited.
@@ -96,7 +129,9 @@ fn a_new_leader_waits_out_an_earlier_longer_lease() {
     cluster.commit(shorter);
     cluster.elect();
     cluster.silent.insert(GRA_1);
-    let took = cluster.run_until("another owner", |cluster| cluster.owner_node() != Some(GRA_1));
+    let took = cluster.run_until("another owner", |cluster| {
+        cluster.owner_node() != Some(GRA_1)
+    });
     assert!(took >= wait, "{took:?}, and the longest W was {wait:?}");
 }
 
@@ -107,7 +142,11 @@ fn a_lagging_leader_waits_out_an_unapplied_longer_lease() {
     // The fence is running when the leader changes, so the new leader would only have to wait.
     cluster.silent.insert(GRA_1);
     cluster
-        .request(OperatorAction::Move(move_request(MoveKind::Failover, MoveTarget::Node(GRA_2), &[])))
+        .request(OperatorAction::Move(move_request(
+            MoveKind::Failover,
+            MoveTarget::Node(GRA_2),
+            &[],
+        )))
         .unwrap();
     let behind = cluster.core.state.clone();
     let longer = with_lease(&cluster, 2_000);
@@ -122,7 +161,9 @@ fn a_lagging_leader_waits_out_an_unapplied_longer_lease() {
         None,
         "a leader that has not caught up cannot know how long to wait"
     );
-    cluster.run_until("the new owner", |cluster| cluster.owner_node() == Some(GRA_2));
+    cluster.run_until("the new owner", |cluster| {
+        cluster.owner_node() == Some(GRA_2)
+    });
     let took = cluster.since(elected);
     assert!(took >= cluster.wait(), "{took:?}, W = {:?}", cluster.wait());
 }
@@ -138,7 +179,10 @@ fn nodes_away_from_the_owner_stand_first_and_the_witness_last() {
     let spec = state.spec.as_ref().unwrap();
     let owner_site = state.owner_site(&ip()).unwrap();
     let order = election_order(state);
-    assert_eq!(order.len(), spec.nodes.iter().filter(|node| node.kind.votes()).count());
+    assert_eq!(
+        order.len(),
+        spec.nodes.iter().filter(|node| node.kind.votes()).count()
+    );
     let named = |id: &NodeId| spec.nodes.iter().find(|node| node.id == *id).unwrap();
     let rank = |node: &NodeSpec| match node.kind {
         NodeKind::Witness => 2,

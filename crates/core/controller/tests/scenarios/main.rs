@@ -1,7 +1,11 @@
 //! Scenario tests of the controller's decisions. Each applies faults to a small cluster and checks where the
 //! address ends up.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod automation_limits;
 mod availability;

@@ -19,10 +19,18 @@ fn the_state_clock_advances_in_an_idle_cluster() {
 #[test]
 fn a_verdict_applied_late_is_corrected() {
     let mut cluster = Cluster::new(|_| {});
-    let upstream = cluster.core.state.spec.as_ref().unwrap().upstreams[0].name.clone();
-    let late = NewVerdict { upstream: upstream.clone(), health: Verdict::Unhealthy, evidence: Vec::new() };
+    let upstream = cluster.core.state.spec.as_ref().unwrap().upstreams[0]
+        .name
+        .clone();
+    let late = NewVerdict {
+        upstream: upstream.clone(),
+        health: Verdict::Unhealthy,
+        evidence: Vec::new(),
+    };
     assert_eq!(cluster.core.state.verdict(&upstream), Verdict::Healthy);
-    cluster.commit(Command::SetVerdicts { verdicts: vec![late] });
+    cluster.commit(Command::SetVerdicts {
+        verdicts: vec![late],
+    });
     cluster.run_until("a unanimous result becomes the verdict", |cluster| {
         cluster.core.state.verdict(&upstream) == Verdict::Healthy
     });

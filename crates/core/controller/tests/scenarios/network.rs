@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::{
-    FaultKind, FloatingIpView, NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView,
+    FaultKind, FloatingIpView, NodeReport, ObserverView, OutsideView, PathFault, PathQuality,
+    PathView,
 };
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{NodeId, State};
@@ -60,39 +61,62 @@ impl Network {
     pub(crate) fn observe(&mut self, state: &State, now: Duration, report: &mut NodeReport) {
         let (me, spec) = (report.node, state.spec.as_ref().unwrap());
         for vote in report.upstreams.iter_mut().flatten() {
-            let is_local = spec.upstream(&vote.upstream).unwrap().site == spec.node(me).unwrap().site;
+            let is_local =
+                spec.upstream(&vote.upstream).unwrap().site == spec.node(me).unwrap().site;
             vote.healthy &= !self.replicas.contains(&vote.upstream);
-            vote.healthy &= !self.without_upstreams.contains(&me) && (is_local || !self.are_sites_apart);
+            vote.healthy &=
+                !self.without_upstreams.contains(&me) && (is_local || !self.are_sites_apart);
         }
         if self.far_observer.is_none() {
             return;
         }
-        (report.load.is_full, report.load.is_busy) = (self.full.contains(&me), self.busy.contains(&me));
+        (report.load.is_full, report.load.is_busy) =
+            (self.full.contains(&me), self.busy.contains(&me));
         if self.without_files.contains(&me) {
-            report.faults.insert(FaultKind::Files, "files.root is missing".to_owned());
+            report
+                .faults
+                .insert(FaultKind::Files, "files.root is missing".to_owned());
         }
         if self.failing_programs.contains(&me) {
-            report.faults.insert(FaultKind::Program, "program.check fails".to_owned());
+            report
+                .faults
+                .insert(FaultKind::Program, "program.check fails".to_owned());
         }
         for ip in &spec.floating_ips {
             let seen = report.floating_ips.entry(ip.name.clone()).or_default();
-            let broken =
-                |fault: &PathFault| PathView::Broken { fault: *fault, why: fault.as_str().to_owned() };
+            let broken = |fault: &PathFault| PathView::Broken {
+                fault: *fault,
+                why: fault.as_str().to_owned(),
+            };
             seen.path = self.faults.get(&me).map_or(PathView::Good, broken);
             (seen.observer.beyond_router, seen.observer.has_reached) =
                 (Some(self.far_observer == Some(me)), true);
-            let Some(owner) = state.owner(&ip.name) else { continue };
+            let Some(owner) = state.owner(&ip.name) else {
+                continue;
+            };
             if owner.node == me {
-                seen.outside = Some(OutsideView::Answered { node: me, token: owner.token });
+                seen.outside = Some(OutsideView::Answered {
+                    node: me,
+                    token: owner.token,
+                });
                 // Clients use the last port.
                 let port = *ip.ports.last().unwrap();
-                seen.last_routed_clients.extend(self.has_routed_clients.then_some((port, Duration::ZERO)));
-                seen.last_routed_clients.extend(self.visit_at.map(|at| (port, now.saturating_sub(at))));
+                seen.last_routed_clients
+                    .extend(self.has_routed_clients.then_some((port, Duration::ZERO)));
+                seen.last_routed_clients
+                    .extend(self.visit_at.map(|at| (port, now.saturating_sub(at))));
                 seen.last_clients.extend(&seen.last_routed_clients);
-                seen.last_traffic.extend(self.traffic_until.map(|end| (port, now.saturating_sub(end))));
+                seen.last_traffic.extend(
+                    self.traffic_until
+                        .map(|end| (port, now.saturating_sub(end))),
+                );
             } else {
                 self.probe_owner(ip, (me, owner.node), now, seen);
-                for host in spec.candidates(ip).map(|node| node.id).filter(|node| *node != me) {
+                for host in spec
+                    .candidates(ip)
+                    .map(|node| node.id)
+                    .filter(|node| *node != me)
+                {
                     self.probe_host(ip, (me, host), &mut seen.observer);
                 }
             }
@@ -101,13 +125,18 @@ impl Network {
     }
 
     fn silence(&self) -> PathQuality {
-        if self.is_from_start { PathQuality::Unreached } else { PathQuality::Silent }
+        if self.is_from_start {
+            PathQuality::Unreached
+        } else {
+            PathQuality::Silent
+        }
     }
 
     fn quality(&self, (me, host): (NodeId, NodeId), port: u16) -> PathQuality {
         let is_far = self.far_observer == Some(me);
         let is_cut = self.cut_off.contains(&host) || self.cut_off.contains(&me);
-        if is_cut || (is_far && self.dropped.contains(&host)) || self.closed.contains(&(host, port)) {
+        if is_cut || (is_far && self.dropped.contains(&host)) || self.closed.contains(&(host, port))
+        {
             self.silence()
         } else if self.lossy.contains(&host) || (is_far && self.has_lossy_observer) {
             PathQuality::Lossy
@@ -116,12 +145,25 @@ impl Network {
         }
     }
 
-    fn probe_host(&self, ip: &FloatingIpSpec, (me, host): (NodeId, NodeId), observer: &mut ObserverView) {
+    fn probe_host(
+        &self,
+        ip: &FloatingIpSpec,
+        (me, host): (NodeId, NodeId),
+        observer: &mut ObserverView,
+    ) {
         let quality = |port| {
-            if self.tightened.contains(&host) { self.silence() } else { self.quality((me, host), port) }
+            if self.tightened.contains(&host) {
+                self.silence()
+            } else {
+                self.quality((me, host), port)
+            }
         };
         observer.candidates.insert(host, quality(ip.ports[0]));
-        observer.candidate_ports.extend(ip.ports[1..].iter().map(|port| ((host, *port), quality(*port))));
+        observer.candidate_ports.extend(
+            ip.ports[1..]
+                .iter()
+                .map(|port| ((host, *port), quality(*port))),
+        );
     }
 
     fn probe_owner(
@@ -133,16 +175,31 @@ impl Network {
     ) {
         let Some(outside) = &seen.outside else { return };
         let is_gone = outside.token().is_none();
-        let quality = |port| if is_gone { PathQuality::Silent } else { self.quality((me, owner), port) };
-        let small =
-            |port| if quality(port) == PathQuality::Lossy { PathQuality::Good } else { quality(port) };
+        let quality = |port| {
+            if is_gone {
+                PathQuality::Silent
+            } else {
+                self.quality((me, owner), port)
+            }
+        };
+        let small = |port| {
+            if quality(port) == PathQuality::Lossy {
+                PathQuality::Good
+            } else {
+                quality(port)
+            }
+        };
         seen.observer.quality = quality(ip.ports[0]);
         seen.observer.ports = ip.ports.iter().map(|port| (*port, small(*port))).collect();
         let counts = |port: &u16| {
-            small(*port) == PathQuality::Silent || (*port == ip.ports[0] && small(*port) != PathQuality::Good)
+            small(*port) == PathQuality::Silent
+                || (*port == ip.ports[0] && small(*port) != PathQuality::Good)
         };
         if let Some(port) = ip.ports.iter().copied().find(counts) {
-            seen.outside = Some(OutsideView::Silent { port: Some(port), detail: "no response".to_owned() });
+            seen.outside = Some(OutsideView::Silent {
+                port: Some(port),
+                detail: "no response".to_owned(),
+            });
             seen.observer.silent_for = now.checked_sub(*self.silent_since.entry(me).or_insert(now));
         } else {
             self.silent_since.remove(&me);
@@ -155,8 +212,12 @@ impl Network {
             (seen.path, *observer, seen.last_traffic) = Default::default();
             seen.last_routed_clients.clone_from(&seen.last_clients);
         } else if self.without_ports.contains(&me) {
-            (observer.ports, observer.candidate_ports, observer.silent_for, seen.last_traffic) =
-                Default::default();
+            (
+                observer.ports,
+                observer.candidate_ports,
+                observer.silent_for,
+                seen.last_traffic,
+            ) = Default::default();
         }
     }
 }

@@ -11,7 +11,11 @@ fn healthy() -> Cluster {
     let mut cluster = Cluster::new(|spec| spec.profile = Profile::Wan);
     cluster.time_step = Duration::from_millis(25);
     cluster.run(10 * SECOND);
-    assert_eq!(cluster.core.state.outages.last(&ip()), None, "the first placement ends no outage");
+    assert_eq!(
+        cluster.core.state.outages.last(&ip()),
+        None,
+        "the first placement ends no outage"
+    );
     cluster
 }
 
@@ -19,7 +23,10 @@ fn healthy() -> Cluster {
 fn recorded(cluster: &mut Cluster) -> (Duration, bool) {
     cluster.run(10 * SECOND);
     let outage = cluster.core.state.outages.last(&ip()).unwrap();
-    (outage.ended.unwrap().since(outage.began), outage.is_lower_bound)
+    (
+        outage.ended.unwrap().since(outage.began),
+        outage.is_lower_bound,
+    )
 }
 
 #[test]
@@ -28,7 +35,10 @@ fn a_lost_site_counts_from_the_last_sign_of_life() {
     cluster.silent.extend([GRA_1, GRA_2]);
     let waited = cluster.run_until("the next owner", |it| it.owner_node() != Some(GRA_1));
     let (length, is_lower_bound) = recorded(&mut cluster);
-    assert!(length.abs_diff(waited) < SECOND / 2 && !is_lower_bound, "{length:?} for {waited:?}");
+    assert!(
+        length.abs_diff(waited) < SECOND / 2 && !is_lower_bound,
+        "{length:?} for {waited:?}"
+    );
 }
 
 #[test]
@@ -39,7 +49,10 @@ fn dead_upstreams_are_an_outage_without_a_move() {
     cluster.run(20 * SECOND);
     cluster.sick.clear();
     let (length, is_lower_bound) = recorded(&mut cluster);
-    assert!(length.abs_diff(20 * SECOND) < 2 * SECOND && !is_lower_bound, "{length:?}");
+    assert!(
+        length.abs_diff(20 * SECOND) < 2 * SECOND && !is_lower_bound,
+        "{length:?}"
+    );
     assert_eq!(cluster.owner_node(), Some(GRA_1));
 }
 
@@ -49,7 +62,10 @@ fn a_planned_move_is_no_outage() {
     let request = move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);
     cluster.request(OperatorAction::Move(request)).unwrap();
     cluster.run(10 * SECOND);
-    assert_eq!((cluster.owner_node(), cluster.core.state.outages.last(&ip())), (Some(SBG_1), None));
+    assert_eq!(
+        (cluster.owner_node(), cluster.core.state.outages.last(&ip())),
+        (Some(SBG_1), None)
+    );
 }
 
 #[test]
@@ -68,7 +84,10 @@ fn a_power_cut_counts_although_the_failover_after_it_is_short() {
         cluster.run_until("an owner", Cluster::is_settled);
         let waited = cluster.since(gap.0);
         let (length, is_lower_bound) = recorded(&mut cluster);
-        assert!(is_lower_bound && (95 * SECOND..=waited).contains(&length), "{length:?} for {waited:?}");
+        assert!(
+            is_lower_bound && (95 * SECOND..=waited).contains(&length),
+            "{length:?} for {waited:?}"
+        );
     }
 }
 
@@ -79,14 +98,21 @@ fn a_dead_address_is_critical_while_it_moves() {
     cluster.unable.extend([GRA_2, SBG_1, SBG_2]);
     cluster.run(5 * SECOND);
     cluster.run_until("a move", |it| it.running().is_some());
-    let summary = cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
+    let summary =
+        cluster
+            .core
+            .leader
+            .summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
     assert_eq!(summary.unwrap().headline, Headline::NotServed(ip()));
 }
 
 #[test]
 fn a_host_without_a_vote_is_no_lost_voter() {
     let mut cluster = healthy();
-    cluster.core.leader.set_voters([GRA_1, SBG_1, WITNESS].into());
+    cluster
+        .core
+        .leader
+        .set_voters([GRA_1, SBG_1, WITNESS].into());
     cluster.silent.extend([GRA_2, SBG_2]);
     cluster.run(20 * SECOND);
     assert_eq!(cluster.core.leader.alarms(), []);

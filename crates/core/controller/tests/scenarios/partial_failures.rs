@@ -2,7 +2,9 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
-use twinsite_controller::{Alarm, Drift, Forecast, Headline, Obstacle, OperatorAction, PathFault, Severity};
+use twinsite_controller::{
+    Alarm, Drift, Forecast, Headline, Obstacle, OperatorAction, PathFault, Severity,
+};
 use twinsite_model::spec::ProviderKind;
 use twinsite_model::{
     BootTime, ClusterSpec, MoveKind, MoveTarget, NodeId, OperationKind, Reason, SafetyRule,
@@ -15,7 +17,9 @@ const CANDIDATES: [NodeId; 4] = [GRA_1, GRA_2, SBG_1, SBG_2];
 fn cluster(change: impl FnOnce(&mut ClusterSpec)) -> Cluster {
     let mut cluster = Cluster::new(change);
     cluster.network.far_observer = Some(WITNESS);
-    cluster.run_until("a good headline", |cluster| headline(cluster) == Headline::Ready);
+    cluster.run_until("a good headline", |cluster| {
+        headline(cluster) == Headline::Ready
+    });
     cluster
 }
 
@@ -24,7 +28,12 @@ fn routed() -> Cluster {
 }
 
 fn headline(cluster: &Cluster) -> Headline {
-    cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state).unwrap().headline
+    cluster
+        .core
+        .leader
+        .summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state)
+        .unwrap()
+        .headline
 }
 
 fn has_alarm(cluster: &Cluster, is_it: impl Fn(&Alarm) -> bool) -> bool {
@@ -54,9 +63,15 @@ fn a_lost_carrier_is_a_counted_failover_after_one_second() {
     cluster.run(SECOND / 10);
     assert_eq!(headline(&cluster), Headline::NotServed(ip()));
     let took = time_to_move(&mut cluster);
-    assert!((SECOND * 9 / 10..SECOND * 3 / 2).contains(&took), "{took:?}");
+    assert!(
+        (SECOND * 9 / 10..SECOND * 3 / 2).contains(&took),
+        "{took:?}"
+    );
     let made = cluster.core.state.history.back().unwrap();
-    assert_eq!((made.kind, made.reason), (OperationKind::Failover, Reason::Unreachable));
+    assert_eq!(
+        (made.kind, made.reason),
+        (OperationKind::Failover, Reason::Unreachable)
+    );
     assert_eq!(cluster.core.state.automatic_failovers.len(), 1);
 }
 
@@ -85,15 +100,24 @@ fn cables_pulled_in_turn_are_followed_despite_the_breaker() {
 
 #[test]
 fn a_fault_of_all_hosts_raises_an_alarm_and_moves_nothing() {
-    for fault in [PathFault::NoCarrier, PathFault::LostRoute, PathFault::GatewaySilent] {
+    for fault in [
+        PathFault::NoCarrier,
+        PathFault::LostRoute,
+        PathFault::GatewaySilent,
+    ] {
         let mut cluster = cluster(|_| {});
         cluster.network.faults = CANDIDATES.map(|node| (node, fault)).into();
         cluster.network.dropped.extend(CANDIDATES);
         assert_stays(&mut cluster);
-        let obstacle = Obstacle::OwnerBroken { node: GRA_1, why: fault.as_str().to_owned() };
-        assert!(
-            has_alarm(&cluster, |alarm| *alarm == Alarm::NotServed { ip: ip(), obstacle: obstacle.clone() })
-        );
+        let obstacle = Obstacle::OwnerBroken {
+            node: GRA_1,
+            why: fault.as_str().to_owned(),
+        };
+        assert!(has_alarm(&cluster, |alarm| *alarm
+            == Alarm::NotServed {
+                ip: ip(),
+                obstacle: obstacle.clone()
+            }));
     }
 }
 
@@ -120,7 +144,10 @@ fn a_missing_route_counts_only_if_no_probe_passes_the_router() {
 fn a_silent_probe_target_moves_the_address_unless_the_owner_is_busy() {
     let mut cluster = cluster(|_| {});
     cluster.network.far_observer = Some(GRA_1);
-    cluster.network.faults.insert(GRA_1, PathFault::TargetSilent);
+    cluster
+        .network
+        .faults
+        .insert(GRA_1, PathFault::TargetSilent);
     cluster.network.busy.insert(GRA_1);
     assert_stays(&mut cluster);
     cluster.network.busy.clear();
@@ -180,7 +207,11 @@ fn an_observer_that_reaches_no_candidate_only_raises_an_alarm() {
     cluster.network.dropped.extend(CANDIDATES);
     cluster.network.traffic_until = Some(cluster.now);
     assert_stays(&mut cluster);
-    assert!(has_alarm(&cluster, |alarm| *alarm == Alarm::Drift { ip: ip(), what: Drift::OutsideSilent }));
+    assert!(has_alarm(&cluster, |alarm| *alarm
+        == Alarm::Drift {
+            ip: ip(),
+            what: Drift::OutsideSilent
+        }));
     assert_eq!(headline(&cluster).severity(), Severity::Critical);
 }
 
@@ -199,8 +230,16 @@ fn the_probe_of_the_owner_does_not_hide_silence() {
     cluster.network.far_observer = Some(GRA_1);
     cluster.unreachable.insert(GRA_1);
     assert_stays(&mut cluster);
-    assert!(has_alarm(&cluster, |alarm| *alarm == Alarm::Drift { ip: ip(), what: Drift::OutsideSilent }));
-    let reports = cluster.core.leader.reports(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
+    assert!(has_alarm(&cluster, |alarm| *alarm
+        == Alarm::Drift {
+            ip: ip(),
+            what: Drift::OutsideSilent
+        }));
+    let reports =
+        cluster
+            .core
+            .leader
+            .reports(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
     assert_eq!(reports[0].floating_ips[&ip()].outside, None);
 }
 
@@ -221,7 +260,11 @@ fn loss_at_all_hosts_moves_nothing() {
     let mut cluster = cluster(|_| {});
     cluster.network.lossy.extend(CANDIDATES);
     assert_stays(&mut cluster);
-    assert!(has_alarm(&cluster, |alarm| *alarm == Alarm::Drift { ip: ip(), what: Drift::OutsideLossy }));
+    assert!(has_alarm(&cluster, |alarm| *alarm
+        == Alarm::Drift {
+            ip: ip(),
+            what: Drift::OutsideLossy
+        }));
 }
 
 #[test]
@@ -280,10 +323,14 @@ fn a_hidden_fault_of_a_standby_is_shown_and_needs_an_override() {
         let mut cluster = cluster(|spec| spec.floating_ips[0].sites.truncate(1));
         fault(&mut cluster);
         cluster.run(3 * SECOND);
-        assert!(has_alarm(&cluster, |alarm| matches!(alarm, Alarm::NodeUnable { node: GRA_2, .. })));
+        assert!(has_alarm(&cluster, |alarm| matches!(
+            alarm,
+            Alarm::NodeUnable { node: GRA_2, .. }
+        )));
         assert_eq!(headline(&cluster), Headline::NoFailover);
-        let request =
-            |rules| OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Best, rules));
+        let request = |rules| {
+            OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Best, rules))
+        };
         assert!(cluster.request(request(&[])).is_err());
         assert!(cluster.request(request(&[SafetyRule::TargetReady])).is_ok());
     }
@@ -302,7 +349,9 @@ fn no_failover_is_promised_without_a_spare_voter() {
     let mut cluster = cluster(|_| {});
     cluster.silent.extend([GRA_2, SBG_2]);
     cluster.run(SECOND);
-    let Forecast::Impossible { why, .. } = cluster.explain().failover else { panic!("possible") };
+    let Forecast::Impossible { why, .. } = cluster.explain().failover else {
+        panic!("possible")
+    };
     assert!(why[0].contains("2 of 5 voters"), "{why:?}");
 }
 

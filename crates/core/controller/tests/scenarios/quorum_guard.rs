@@ -15,7 +15,11 @@ fn cluster_without(silent: &[NodeId]) -> Cluster {
 }
 
 /// Returns the verdict on a request in a cluster with these voters.
-fn check(cluster: &mut Cluster, voters: &[NodeId], action: OperatorAction) -> Result<(), OperatorRefusal> {
+fn check(
+    cluster: &mut Cluster,
+    voters: &[NodeId],
+    action: OperatorAction,
+) -> Result<(), OperatorRefusal> {
     let request = OperatorRequest {
         by: "anna".to_owned(),
         request: None,
@@ -23,19 +27,34 @@ fn check(cluster: &mut Cluster, voters: &[NodeId], action: OperatorAction) -> Re
         preconditions: Vec::new(),
         action,
     };
-    cluster.core.leader.set_voters(voters.iter().copied().collect());
-    cluster.core.leader.dry_run(BootTime(cluster.now), cluster.wall(), &cluster.core.state, &request)
+    cluster
+        .core
+        .leader
+        .set_voters(voters.iter().copied().collect());
+    cluster.core.leader.dry_run(
+        BootTime(cluster.now),
+        cluster.wall(),
+        &cluster.core.state,
+        &request,
+    )
 }
 
 fn subsets() -> impl Iterator<Item = Vec<NodeId>> {
-    (0..16).map(|bits| FOLLOWERS.into_iter().filter(|node| bits >> (node.0 - 1) & 1 == 1).collect())
+    (0..16).map(|bits| {
+        FOLLOWERS
+            .into_iter()
+            .filter(|node| bits >> (node.0 - 1) & 1 == 1)
+            .collect()
+    })
 }
 
 #[test]
 fn a_refused_removal_names_the_silent_voters() {
     let mut cluster = cluster_without(&[GRA_2, SBG_2]);
 
-    let refusal = cluster.request(OperatorAction::RemoveNode(SBG_1)).unwrap_err();
+    let refusal = cluster
+        .request(OperatorAction::RemoveNode(SBG_1))
+        .unwrap_err();
 
     assert_eq!(
         refusal.to_string(),
@@ -49,8 +68,15 @@ fn a_refused_removal_names_the_silent_voters() {
 fn a_learner_is_removable_but_the_last_voter_is_not() {
     let mut cluster = cluster_without(&[]);
 
-    assert_eq!(check(&mut cluster, &[WITNESS], OperatorAction::RemoveNode(SBG_2)), Ok(()));
-    let last = check(&mut cluster, &[WITNESS], OperatorAction::RemoveNode(WITNESS));
+    assert_eq!(
+        check(&mut cluster, &[WITNESS], OperatorAction::RemoveNode(SBG_2)),
+        Ok(())
+    );
+    let last = check(
+        &mut cluster,
+        &[WITNESS],
+        OperatorAction::RemoveNode(WITNESS),
+    );
     assert_eq!(last, Err(OperatorRefusal::LastVoter("wit-1".to_owned())));
 }
 
@@ -62,7 +88,10 @@ fn a_request_is_refused_exactly_if_it_would_end_the_quorum() {
             voters.push(WITNESS);
             for &node in &voters {
                 let case = format!("{node} of {voters:?} without {silent:?}");
-                let votes = voters.iter().filter(|voter| **voter != node && !silent.contains(voter)).count();
+                let votes = voters
+                    .iter()
+                    .filter(|voter| **voter != node && !silent.contains(voter))
+                    .count();
 
                 let removal = check(&mut cluster, &voters, OperatorAction::RemoveNode(node));
                 let is_refused = matches!(removal, Err(OperatorRefusal::RemovalEndsQuorum { .. }));

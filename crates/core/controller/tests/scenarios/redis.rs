@@ -47,7 +47,10 @@ pub(crate) struct Servers {
 impl Servers {
     fn is_primary(&self, node: NodeId) -> bool {
         !self.dead.contains(&node)
-            && self.known.get(&node).is_some_and(|server| matches!(server.part, RedisRole::Primary { .. }))
+            && self
+                .known
+                .get(&node)
+                .is_some_and(|server| matches!(server.part, RedisRole::Primary { .. }))
     }
 
     /// Returns a node's observations. Its faults have always lasted a minute.
@@ -59,17 +62,33 @@ impl Servers {
             if server.part == (RedisRole::Replica { linked: true }) {
                 self.linked_at.insert(node, now);
             }
-            if let (Some(progress), Some(at)) = (&mut server.condition.progress, self.linked_at.get(&node)) {
+            if let (Some(progress), Some(at)) =
+                (&mut server.condition.progress, self.linked_at.get(&node))
+            {
                 progress.behind += now.saturating_sub(*at);
             }
         }
         let reaches = |server: NodeId| !self.unreached.contains(&(node, server));
-        let failed = RedisAccess::Failed { cause: RedisAccessFailure::Connection, lasted };
-        let access =
-            |server: &NodeId| (*server, if reaches(*server) { RedisAccess::Reached } else { failed });
+        let failed = RedisAccess::Failed {
+            cause: RedisAccessFailure::Connection,
+            lasted,
+        };
+        let access = |server: &NodeId| {
+            (
+                *server,
+                if reaches(*server) {
+                    RedisAccess::Reached
+                } else {
+                    failed
+                },
+            )
+        };
         seen.access = self.known.keys().map(access).collect();
-        seen.endpoint_waits =
-            !self.idle_endpoints && state.redis.usable().is_some_and(|primary| !reaches(primary.node));
+        seen.endpoint_waits = !self.idle_endpoints
+            && state
+                .redis
+                .usable()
+                .is_some_and(|primary| !reaches(primary.node));
         seen.endpoint_waits |= self.without_external.contains(&node);
         seen
     }
@@ -83,19 +102,42 @@ impl Servers {
             Some(token) => EndpointView::Stopped(token),
             None => EndpointView::InUse,
         };
-        let hands_over = redis.switch.as_ref().filter(|switch| switch.fenced).and_then(|switch| switch.to);
+        let hands_over = redis
+            .switch
+            .as_ref()
+            .filter(|switch| switch.fenced)
+            .and_then(|switch| switch.to);
         let hands_over = hands_over.filter(|_| !self.unlinked);
         let leads = hands_over.filter(|to| self.is_primary(*to) && !self.outdated.contains(to));
         let leads = leads.or(redis.primary.as_ref().map(|primary| primary.node));
         let followed = leads.filter(|node| self.is_primary(*node) && !self.unlinked);
-        let replicas =
-            self.known.keys().filter(|other| **other != node && !self.dead.contains(other)).count();
-        let replicas = if self.unlinked { 0 } else { u32::try_from(replicas).unwrap() };
-        let Some(server) = self.known.get_mut(&node).filter(|_| !self.dead.contains(&node)) else {
-            return RedisView { endpoint, server: None, ..RedisView::default() };
+        let replicas = self
+            .known
+            .keys()
+            .filter(|other| **other != node && !self.dead.contains(other))
+            .count();
+        let replicas = if self.unlinked {
+            0
+        } else {
+            u32::try_from(replicas).unwrap()
+        };
+        let Some(server) = self
+            .known
+            .get_mut(&node)
+            .filter(|_| !self.dead.contains(&node))
+        else {
+            return RedisView {
+                endpoint,
+                server: None,
+                ..RedisView::default()
+            };
         };
         if self.outdated.contains(&node) {
-            return RedisView { endpoint, server: Some(*server), ..RedisView::default() };
+            return RedisView {
+                endpoint,
+                server: Some(*server),
+                ..RedisView::default()
+            };
         }
         let is_wanted = match hands_over {
             Some(to) => to == node,
@@ -111,13 +153,19 @@ impl Servers {
             server.part = RedisRole::Replica { linked: true };
             server.silence = Some(Duration::from_secs(1));
             server.offset = 1_000;
-            server.condition.progress =
-                redis.token().map(|token| RedisProgress { token, behind: self.behind });
+            server.condition.progress = redis.token().map(|token| RedisProgress {
+                token,
+                behind: self.behind,
+            });
             server.keys = 10;
         } else if let RedisRole::Replica { linked } = &mut server.part {
             *linked = false;
         }
-        RedisView { endpoint, server: Some(*server), ..RedisView::default() }
+        RedisView {
+            endpoint,
+            server: Some(*server),
+            ..RedisView::default()
+        }
     }
 
     /// Restarts a server with this many keys on its disk.
@@ -153,7 +201,10 @@ fn starting() -> Cluster {
         spec.redis.servers = vec![server(0), server(2)];
     });
     for (node, keys) in [(GRA_1, 10), (SBG_1, 3)] {
-        cluster.redis.known.insert(node, started_server(RedisIncarnation(node.0 * 100), keys));
+        cluster
+            .redis
+            .known
+            .insert(node, started_server(RedisIncarnation(node.0 * 100), keys));
     }
     cluster
 }
@@ -161,18 +212,30 @@ fn starting() -> Cluster {
 pub(crate) fn managed() -> Cluster {
     let mut cluster = starting();
     cluster.run_until("a pair", |cluster| {
-        cluster.is_settled() && mode(cluster) == Some(RedisMode::Paired) && primary(cluster).is_some()
+        cluster.is_settled()
+            && mode(cluster) == Some(RedisMode::Paired)
+            && primary(cluster).is_some()
     });
     cluster
 }
 
 /// Returns the usable primary and its token.
 fn primary(cluster: &Cluster) -> Option<(NodeId, Token)> {
-    cluster.core.state.redis.usable().map(|primary| (primary.node, primary.token))
+    cluster
+        .core
+        .state
+        .redis
+        .usable()
+        .map(|primary| (primary.node, primary.token))
 }
 
 fn mode(cluster: &Cluster) -> Option<RedisMode> {
-    cluster.core.state.redis.usable().map(|primary| primary.mode)
+    cluster
+        .core
+        .state
+        .redis
+        .usable()
+        .map(|primary| primary.mode)
 }
 
 fn permit(cluster: &Cluster) -> Duration {
@@ -193,11 +256,20 @@ fn a_replica_replaces_a_dead_server_before_permits_expire() {
     cluster.run(Duration::from_secs(1));
     let began = cluster.now;
     cluster.redis.dead.insert(GRA_1);
-    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
-    assert!(cluster.since(began) < permit(&cluster), "{:?}", cluster.since(began));
+    cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
+    assert!(
+        cluster.since(began) < permit(&cluster),
+        "{:?}",
+        cluster.since(began)
+    );
     let moved = cluster.core.state.redis.moves.back().unwrap();
     assert_eq!(moved.from, Some(GRA_1));
-    assert!(moved.loss.unwrap().last.unwrap() > cluster.redis.behind, "{moved:?}");
+    assert!(
+        moved.loss.unwrap().last.unwrap() > cluster.redis.behind,
+        "{moved:?}"
+    );
     assert_eq!(mode(&cluster), Some(RedisMode::Solo));
 }
 
@@ -212,8 +284,14 @@ fn the_permit_of_a_silent_endpoint_is_waited_out() {
             cluster.redis.dead.insert(GRA_1);
             cluster.redis.deaf.insert(GRA_1);
         }
-        cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
-        assert!(cluster.since(began) > permit(&cluster), "{:?}", cluster.since(began));
+        cluster.run_until("another one", |cluster| {
+            primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+        });
+        assert!(
+            cluster.since(began) > permit(&cluster),
+            "{:?}",
+            cluster.since(began)
+        );
     }
 }
 
@@ -233,13 +311,17 @@ fn a_briefly_silent_primary_continues_under_a_new_token() {
 fn a_restarted_server_loses_its_primary_role() {
     let mut cluster = managed();
     cluster.redis.restart(GRA_1, 0);
-    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
 
     // A restarted server continues with the data on its disk if it is the only one.
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(1));
     cluster.redis.restart(SBG_1, 10);
-    cluster.run_until("its return", |cluster| primary(cluster).is_some_and(|(_, token)| token.epoch.0 == 3));
+    cluster.run_until("its return", |cluster| {
+        primary(cluster).is_some_and(|(_, token)| token.epoch.0 == 3)
+    });
     assert_eq!(primary(&cluster).unwrap().0, SBG_1);
 }
 
@@ -248,7 +330,9 @@ fn a_restarted_server_loses_its_primary_role() {
 fn a_solo_primarys_disk_is_preferred_to_stale_replicas() {
     let mut cluster = managed();
     cluster.redis.dead.insert(SBG_1);
-    cluster.run_until("loneliness", |cluster| mode(cluster) == Some(RedisMode::Solo));
+    cluster.run_until("loneliness", |cluster| {
+        mode(cluster) == Some(RedisMode::Solo)
+    });
     cluster.redis.dead.insert(GRA_1);
     cluster.redis.dead.remove(&SBG_1);
     cluster.run(Duration::from_secs(1));
@@ -261,7 +345,9 @@ fn a_solo_primarys_disk_is_preferred_to_stale_replicas() {
     cluster.redis.dead.extend([GRA_1, SBG_1]);
     cluster.run(Duration::from_secs(1));
     cluster.redis.dead.remove(&SBG_1);
-    cluster.run_until("the other one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("the other one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
 }
 
 #[test]
@@ -269,14 +355,24 @@ fn a_redis_outage_prevents_a_switchover_and_no_failover() {
     let mut cluster = managed();
     cluster.redis.dead.extend([GRA_1, SBG_1]);
     cluster.run(Duration::from_secs(7));
-    let request = |overrides| move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), overrides);
-    let refusal = cluster.request(OperatorAction::Move(request(&[]))).unwrap_err().to_string();
+    let request =
+        |overrides| move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), overrides);
+    let refusal = cluster
+        .request(OperatorAction::Move(request(&[])))
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("would be thrown out"), "{refusal}");
     let plan = cluster.plan(&request(&[twinsite_model::SafetyRule::TargetReachesStore]));
     assert_eq!(plan.refusal, None);
-    assert!(plan.rules.iter().any(|rule| rule.overridden && rule.detail.contains("every participant")));
+    assert!(
+        plan.rules
+            .iter()
+            .any(|rule| rule.overridden && rule.detail.contains("every participant"))
+    );
     cluster.silent.insert(GRA_1);
-    cluster.run_until("a failover", |cluster| cluster.owner_node().is_some_and(|node| node != GRA_1));
+    cluster.run_until("a failover", |cluster| {
+        cluster.owner_node().is_some_and(|node| node != GRA_1)
+    });
 }
 
 #[test]
@@ -289,8 +385,9 @@ fn an_outage_of_an_external_redis_postpones_a_failback() {
                 (Some("redis://10.3.0.9:6379".to_owned()), serve_stale);
         });
         cluster.silent.extend([GRA_1, GRA_2]);
-        cluster
-            .run_until("a failover", |cluster| cluster.owner_node() == Some(SBG_1) && cluster.is_settled());
+        cluster.run_until("a failover", |cluster| {
+            cluster.owner_node() == Some(SBG_1) && cluster.is_settled()
+        });
         cluster.silent.clear();
         cluster.redis.without_external.insert(SBG_1);
         cluster.run(3 * minute);
@@ -305,10 +402,18 @@ fn an_outage_of_an_external_redis_postpones_a_failback() {
 fn the_primary_follows_the_floating_ip_without_loss() {
     let mut cluster = managed();
     cluster
-        .request(OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[])))
+        .request(OperatorAction::Move(move_request(
+            MoveKind::Switchover,
+            MoveTarget::Node(SBG_1),
+            &[],
+        )))
         .unwrap();
-    cluster.run_until("the move", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
-    cluster.run_until("the sessions", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("the move", |cluster| {
+        cluster.is_settled() && cluster.owner_node() == Some(SBG_1)
+    });
+    cluster.run_until("the sessions", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
     assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
     cluster.run_until("a pair", |cluster| mode(cluster) == Some(RedisMode::Paired));
 }
@@ -318,19 +423,34 @@ fn the_primary_follows_the_floating_ip_without_loss() {
 fn a_stale_primary_is_not_mistaken_for_a_handover() {
     let mut cluster = managed();
     cluster.silent.insert(GRA_1);
-    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
     cluster.silent.clear();
     cluster.redis.outdated.insert(GRA_1);
     let (from, why) = (cluster.core.state.redis.token(), "asked by anna".to_owned());
-    cluster.commit(Command::Redis(RedisCommand::Begin { from, to: Some(GRA_1), why }));
+    cluster.commit(Command::Redis(RedisCommand::Begin {
+        from,
+        to: Some(GRA_1),
+        why,
+    }));
     cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
-    assert_eq!(primary(&cluster).unwrap().0, SBG_1, "it has what was written meanwhile");
+    assert_eq!(
+        primary(&cluster).unwrap().0,
+        SBG_1,
+        "it has what was written meanwhile"
+    );
 }
 
 #[test]
 fn a_failed_switch_returns_to_the_old_primary() {
     let mut cluster = managed();
-    cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
+    cluster
+        .request(OperatorAction::SwitchRedis {
+            to: SBG_1,
+            why: "asked by anna".to_owned(),
+        })
+        .unwrap();
     cluster.redis.dead.insert(SBG_1);
     cluster.run_until("the return", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 2))));
@@ -339,7 +459,12 @@ fn a_failed_switch_returns_to_the_old_primary() {
 /// Returns a cluster whose leader changed after the fence of a planned switch to `SBG_1`.
 fn elected_during_a_switch() -> Cluster {
     let mut cluster = managed();
-    cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
+    cluster
+        .request(OperatorAction::SwitchRedis {
+            to: SBG_1,
+            why: "asked by anna".to_owned(),
+        })
+        .unwrap();
     while !cluster.core.state.redis.switch.as_ref().unwrap().fenced {
         for node in [GRA_1, SBG_1, GRA_2, SBG_2] {
             send_report(&mut cluster, node);
@@ -362,7 +487,11 @@ fn a_new_leader_completes_a_switch_without_loss_in_any_order_of_reports() {
         cluster.send(Input::Tick);
         let took = cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
         let change = cluster.core.state.redis.moves.back().unwrap();
-        assert_eq!((change.to, change.loss), (SBG_1, None), "{first} reported first");
+        assert_eq!(
+            (change.to, change.loss),
+            (SBG_1, None),
+            "{first} reported first"
+        );
         assert!(took < permit(&cluster) / 2, "{took:?}");
     }
 }
@@ -374,21 +503,32 @@ fn a_new_leader_ends_a_switch_within_a_lease_if_one_node_is_lost() {
         cluster.silent.insert(lost);
         let took = cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
         assert_eq!(primary(&cluster).unwrap().0, left);
-        assert!(took < cluster.core.state.spec.as_ref().unwrap().timing().lease, "{took:?}");
+        assert!(
+            took < cluster.core.state.spec.as_ref().unwrap().timing().lease,
+            "{took:?}"
+        );
     }
 }
 
 #[test]
 fn a_healthy_primary_is_switched_only_to_a_linked_replica() {
     let mut cluster = managed();
-    let switch_to = |to| OperatorAction::SwitchRedis { to, why: "asked by anna".to_owned() };
+    let switch_to = |to| OperatorAction::SwitchRedis {
+        to,
+        why: "asked by anna".to_owned(),
+    };
     let before = primary(&cluster);
-    assert!(matches!(cluster.request(switch_to(GRA_1)), Ok(OperatorAnswer::Unchanged { .. })));
+    assert!(matches!(
+        cluster.request(switch_to(GRA_1)),
+        Ok(OperatorAnswer::Unchanged { .. })
+    ));
     cluster.redis.dead.insert(SBG_1);
     cluster.run(Duration::from_secs(1));
     let refusal = cluster.request(switch_to(SBG_1)).unwrap_err();
     assert!(
-        refusal.to_string().contains("sbg-1 cannot become primary now: it does not respond"),
+        refusal
+            .to_string()
+            .contains("sbg-1 cannot become primary now: it does not respond"),
         "{refusal}"
     );
     assert_eq!(primary(&cluster), before, "commands did not have to wait");
@@ -397,23 +537,39 @@ fn a_healthy_primary_is_switched_only_to_a_linked_replica() {
     cluster.redis.dead.remove(&SBG_1);
     cluster.run(Duration::from_secs(1));
     let reason = "kernel update".to_owned();
-    cluster.request(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
+    cluster
+        .request(OperatorAction::Pause {
+            duration: Some(Duration::from_secs(60)),
+            reason,
+        })
+        .unwrap();
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(1));
     cluster.request(switch_to(SBG_1)).unwrap();
-    cluster.run_until("the other one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("the other one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
 }
 
 #[test]
 fn a_pause_blocks_redis_failovers() {
     let mut cluster = managed();
     let reason = "kernel update".to_owned();
-    cluster.request(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
+    cluster
+        .request(OperatorAction::Pause {
+            duration: Some(Duration::from_secs(60)),
+            reason,
+        })
+        .unwrap();
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(10));
     assert_eq!(primary(&cluster).unwrap().0, GRA_1);
-    cluster.request(OperatorAction::Propose(Command::Resume { expired: false })).unwrap();
-    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster
+        .request(OperatorAction::Propose(Command::Resume { expired: false }))
+        .unwrap();
+    cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
 }
 
 #[test]
@@ -422,9 +578,13 @@ fn a_lone_primary_and_none_at_all_are_alarms() {
     let (alone, missing) = (Alarm::RedisAlone { node: GRA_1 }, Alarm::RedisMissing);
     let has_notice = |cluster: &Cluster, notice: Notice| cluster.notices.contains(&notice);
     cluster.redis.dead.insert(SBG_1);
-    cluster.run_until("an alarm", |cluster| has_notice(cluster, Notice::AlarmRaised(alone.clone())));
+    cluster.run_until("an alarm", |cluster| {
+        has_notice(cluster, Notice::AlarmRaised(alone.clone()))
+    });
     cluster.redis.dead.insert(GRA_1);
-    cluster.run_until("another one", |cluster| has_notice(cluster, Notice::AlarmRaised(missing.clone())));
+    cluster.run_until("another one", |cluster| {
+        has_notice(cluster, Notice::AlarmRaised(missing.clone()))
+    });
     cluster.redis.restart(GRA_1, 10);
     cluster.redis.dead.remove(&SBG_1);
     cluster.run_until("the end of both", |cluster| {
@@ -457,7 +617,9 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     for report in queued {
         cluster.send(Input::Report(Box::new(report)));
     }
-    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
     let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
     assert!(loss.last.unwrap() > frozen, "{loss:?}");
 }
@@ -468,9 +630,14 @@ fn the_loss_covers_the_delay_of_a_slow_link() {
     let mut cluster = managed();
     cluster.run(Duration::from_secs(1));
     cluster.redis.dead.insert(GRA_1);
-    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
     let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
-    assert!(loss.last.unwrap() > cluster.core.state.spec.as_ref().unwrap().timing().lease, "{loss:?}");
+    assert!(
+        loss.last.unwrap() > cluster.core.state.spec.as_ref().unwrap().timing().lease,
+        "{loss:?}"
+    );
 }
 
 #[test]
@@ -478,8 +645,9 @@ fn a_node_that_knows_of_no_endpoint_does_not_shorten_the_fence() {
     let mut cluster = managed();
     cluster.redis.without_endpoint.insert(SBG_1);
     cluster.redis.dead.insert(GRA_1);
-    let took =
-        cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    let took = cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
     assert!(took > permit(&cluster), "{took:?}");
 }
 
@@ -515,8 +683,9 @@ fn the_permit_of_a_removed_node_is_waited_out() {
     cluster.silent.insert(SBG_2);
     cluster.commit(Command::RetireNode { node: SBG_2 });
     cluster.redis.dead.insert(GRA_1);
-    let took =
-        cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    let took = cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
     assert!(took > permit(&cluster), "{took:?}");
 }
 
@@ -524,7 +693,19 @@ fn the_permit_of_a_removed_node_is_waited_out() {
 fn a_stopping_node_hands_its_primary_over_without_loss() {
     let mut cluster = managed();
     cluster.emptied.insert(GRA_1);
-    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run_until("another one", |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
     cluster.run(Duration::from_secs(5));
-    assert_eq!(cluster.core.state.redis.moves.iter().map(|change| change.loss).collect::<Vec<_>>(), [None]);
+    assert_eq!(
+        cluster
+            .core
+            .state
+            .redis
+            .moves
+            .iter()
+            .map(|change| change.loss)
+            .collect::<Vec<_>>(),
+        [None]
+    );
 }

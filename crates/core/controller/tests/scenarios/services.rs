@@ -11,12 +11,19 @@ const SECOND: Duration = Duration::from_secs(1);
 fn cluster(edit: impl FnOnce(&mut ClusterSpec)) -> Cluster {
     let mut cluster = Cluster::new(edit);
     cluster.network.far_observer = Some(WITNESS);
-    cluster.run_until("a good headline", |cluster| headline(cluster) == Headline::Ready);
+    cluster.run_until("a good headline", |cluster| {
+        headline(cluster) == Headline::Ready
+    });
     cluster
 }
 
 fn headline(cluster: &Cluster) -> Headline {
-    cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state).unwrap().headline
+    cluster
+        .core
+        .leader
+        .summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state)
+        .unwrap()
+        .headline
 }
 
 fn owner(cluster: &Cluster) -> NodeId {
@@ -30,7 +37,10 @@ fn add_database(spec: &mut ClusterSpec) {
             site.parse().unwrap(),
             format!("{site}:5432"),
         );
-        spec.upstreams.push(UpstreamSpec { protocol: UpstreamProtocol::Tcp, ..upstream });
+        spec.upstreams.push(UpstreamSpec {
+            protocol: UpstreamProtocol::Tcp,
+            ..upstream
+        });
     }
     spec.floating_ips[0].ports.push(5432);
     spec.tcp_routes.push(TcpRouteSpec {
@@ -53,11 +63,21 @@ fn a_replica_is_normal_and_a_missing_primary_is_critical() {
     let moves = cluster.core.state.moves;
     cluster.network.replicas.push("db-gra".parse().unwrap());
     cluster.run(20 * SECOND);
-    assert!(cluster.core.state.is_not_primary(&"db-gra".parse().unwrap()));
+    assert!(
+        cluster
+            .core
+            .state
+            .is_not_primary(&"db-gra".parse().unwrap())
+    );
     assert_eq!(headline(&cluster), Headline::Ready);
     cluster.network.replicas.push("db-sbg".parse().unwrap());
     cluster.run(20 * SECOND);
-    assert_eq!(headline(&cluster), Headline::Alarm(Alarm::TcpRouteDown { route: "db".parse().unwrap() }));
+    assert_eq!(
+        headline(&cluster),
+        Headline::Alarm(Alarm::TcpRouteDown {
+            route: "db".parse().unwrap()
+        })
+    );
     assert_eq!(cluster.core.state.moves, moves);
 }
 
@@ -65,8 +85,13 @@ fn a_replica_is_normal_and_a_missing_primary_is_critical() {
 fn a_healthy_database_does_not_keep_the_address_at_a_site_without_instances() {
     let mut cluster = cluster(add_database);
     let spec = cluster.core.state.spec.clone().unwrap();
-    let at_gra = spec.http_upstreams().filter(|upstream| upstream.site.as_str() == "gra");
-    cluster.network.replicas.extend(at_gra.map(|upstream| upstream.name.clone()));
+    let at_gra = spec
+        .http_upstreams()
+        .filter(|upstream| upstream.site.as_str() == "gra");
+    cluster
+        .network
+        .replicas
+        .extend(at_gra.map(|upstream| upstream.name.clone()));
     cluster.run(40 * SECOND);
     assert!([SBG_1, SBG_2].contains(&owner(&cluster)));
 }
@@ -75,7 +100,10 @@ fn a_healthy_database_does_not_keep_the_address_at_a_site_without_instances() {
 fn a_program_that_fails_on_every_host_moves_nothing() {
     let mut cluster = cluster(|_| {});
     let (moves, node) = (cluster.core.state.moves, owner(&cluster));
-    cluster.network.failing_programs.extend([GRA_1, GRA_2, SBG_1, SBG_2]);
+    cluster
+        .network
+        .failing_programs
+        .extend([GRA_1, GRA_2, SBG_1, SBG_2]);
     cluster.run(120 * SECOND);
     assert_eq!(cluster.core.state.moves, moves);
     assert!(
@@ -90,7 +118,11 @@ fn a_program_that_fails_at_each_owner_moves_the_address_only_as_the_back_off_all
     for _ in 0..240 {
         cluster.network.failing_programs = [last].into();
         cluster.run(SECOND);
-        let now = cluster.core.state.owner(&ip()).map_or(last, |owner| owner.node);
+        let now = cluster
+            .core
+            .state
+            .owner(&ip())
+            .map_or(last, |owner| owner.node);
         moves += u32::from(std::mem::replace(&mut last, now) != now);
     }
     // Each of four nodes gets the address back after one minute, and then only after four.

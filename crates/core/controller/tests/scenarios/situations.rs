@@ -4,7 +4,9 @@ use crate::cluster::{Cluster, GRA_1 as GRA, SBG_1 as SBG, WITNESS, ip, move_requ
 use std::time::Duration;
 use twinsite_controller::PathFault::{GatewaySilent, LostRoute, NoCarrier, NoRoute};
 use twinsite_controller::{Alarm, Grade, OperatorAction, PathFault, Severity};
-use twinsite_model::{BootTime, MoveKind, MoveTarget, NodeId, Outcome, Profile, SafetyRule, Verdict};
+use twinsite_model::{
+    BootTime, MoveKind, MoveTarget, NodeId, Outcome, Profile, SafetyRule, Verdict,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const BOTH: [NodeId; 2] = [GRA, SBG];
@@ -138,13 +140,23 @@ fn check(
         let grade = |node| candidates.iter().find(|it| it.node == node).unwrap().grade;
         last = Some((BOTH.map(grade), severity(&cluster)));
         cluster.run(SECOND / 4);
-        assert!(severity(&cluster) <= headline, "after {:?}", cluster.since(began));
+        assert!(
+            severity(&cluster) <= headline,
+            "after {:?}",
+            cluster.since(began)
+        );
     }
-    assert_eq!((cluster.moves_wanted() > 1).then(|| cluster.since(began).as_secs()), moves);
+    assert_eq!(
+        (cluster.moves_wanted() > 1).then(|| cluster.since(began).as_secs()),
+        moves
+    );
     assert_eq!(last, Some((grades, headline)));
     cluster.run(20 * SECOND);
     assert_eq!(cluster.moves_wanted() - 1, usize::from(moves.is_some()));
-    assert_eq!(cluster.owner_node(), Some(if moves.is_some() { SBG } else { GRA }));
+    assert_eq!(
+        cluster.owner_node(),
+        Some(if moves.is_some() { SBG } else { GRA })
+    );
     assert_alarms(&cluster, alarms);
 }
 
@@ -189,13 +201,19 @@ fn assert_alarms(cluster: &Cluster, expected: &[&str]) {
         let (name, text) = expected.split_once(' ').unwrap_or((expected, ""));
         alarm.as_str() == name && format!("{alarm:?}").contains(text)
     };
-    assert!(raised.len() == expected.len() && raised.iter().zip(expected).all(matches), "{raised:?}");
+    assert!(
+        raised.len() == expected.len() && raised.iter().zip(expected).all(matches),
+        "{raised:?}"
+    );
 }
 
 fn break_path(cluster: &mut Cluster, node: NodeId, fault: PathFault) {
     cluster.network.faults.insert(node, fault);
     cluster.network.dropped.insert(node);
-    cluster.network.cut_off.extend((fault == NoCarrier).then_some(node));
+    cluster
+        .network
+        .cut_off
+        .extend((fault == NoCarrier).then_some(node));
 }
 
 fn close_everywhere(cluster: &mut Cluster, port: u16) {
@@ -219,7 +237,11 @@ fn reboot_switch(cluster: &mut Cluster) {
     cluster.run(SECOND * 5 / 2);
     cluster.network.faults.clear();
     cluster.run(6 * SECOND);
-    assert_eq!(cluster.core.leader.health_digest().unreached, [ip()].into(), "the owner announces again");
+    assert_eq!(
+        cluster.core.leader.health_digest().unreached,
+        [ip()].into(),
+        "the owner announces again"
+    );
     cluster.network.cut_off.clear();
     cluster.run(2 * SECOND);
     assert_eq!(cluster.core.leader.health_digest().unreached, [].into());
@@ -243,7 +265,9 @@ fn follow_owner(cluster: &mut Cluster, seconds: u64, fault: fn(&mut Cluster, Nod
         let owner = cluster.owner_node().unwrap();
         fault(cluster, owner);
         cluster.run(SECOND);
-        (cluster.owner_node() != Some(owner)).then(|| cluster.elect()).is_some()
+        (cluster.owner_node() != Some(owner))
+            .then(|| cluster.elect())
+            .is_some()
     };
     (0..seconds).filter(has_moved).collect()
 }
@@ -256,14 +280,21 @@ fn block_upstreams(cluster: &mut Cluster, node: NodeId) {
 fn a_fault_that_follows_the_owner_moves_the_address_ever_less() {
     let mut cluster = cluster();
     let moves = follow_owner(&mut cluster, 1_300, block_upstreams);
-    let minutes: Vec<_> = moves.windows(2).map(|pair| (pair[1] - pair[0]) / 60).collect();
+    let minutes: Vec<_> = moves
+        .windows(2)
+        .map(|pair| (pair[1] - pair[0]) / 60)
+        .collect();
     assert_eq!(minutes, [1, 1, 4, 4, 10], "{moves:?}");
     assert_alarms(&cluster, &["not-served the address stays", "breaker-open"]);
 
     cluster.network.without_upstreams.clear();
     cluster.time_step = SECOND;
     cluster.run(3_600 * SECOND);
-    assert_eq!(follow_owner(&mut cluster, 180, block_upstreams).len(), 3, "a quiet hour resets the back-off");
+    assert_eq!(
+        follow_owner(&mut cluster, 180, block_upstreams).len(),
+        3,
+        "a quiet hour resets the back-off"
+    );
 }
 
 #[test]
@@ -285,20 +316,26 @@ fn a_rate_limit_for_probes_moves_the_address_once() {
     let mut cluster = cluster();
     keep_traffic(&mut cluster);
     assert_eq!(
-        follow_owner(&mut cluster, 700, |cluster, node| cluster.network.lossy = [node].into()).len(),
+        follow_owner(&mut cluster, 700, |cluster, node| cluster.network.lossy =
+            [node].into())
+        .len(),
         1
     );
 }
 
 #[test]
 fn a_lost_lease_or_carrier_never_waits_for_the_back_off() {
-    let faults: [fn(&mut Cluster); 2] =
-        [|cluster| break_path(cluster, SBG, NoCarrier), |cluster| cluster.silent.extend([SBG])];
+    let faults: [fn(&mut Cluster); 2] = [
+        |cluster| break_path(cluster, SBG, NoCarrier),
+        |cluster| cluster.silent.extend([SBG]),
+    ];
     for fault in faults {
         let mut cluster = cluster();
         assert_eq!(follow_owner(&mut cluster, 25, block_upstreams).len(), 1);
         fault(&mut cluster);
-        cluster.run_until_within("the move", 5 * SECOND, |cluster| cluster.owner_node() == Some(GRA));
+        cluster.run_until_within("the move", 5 * SECOND, |cluster| {
+            cluster.owner_node() == Some(GRA)
+        });
     }
 }
 
@@ -312,12 +349,18 @@ fn a_move_is_verified_for_each_port_from_beyond_the_router() {
         let mut cluster = cluster();
         fault(&mut cluster);
         cluster.run(SECOND);
-        let request =
-            |rules| OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Best, rules));
+        let request = |rules| {
+            OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Best, rules))
+        };
         assert!(cluster.request(request(&[])).is_err());
-        cluster.request(request(&[SafetyRule::TargetReady])).unwrap();
+        cluster
+            .request(request(&[SafetyRule::TargetReady]))
+            .unwrap();
         cluster.run_until("the end of the move", Cluster::is_settled);
-        assert_eq!(cluster.core.state.history.back().unwrap().ended.unwrap().1, Outcome::Unverified);
+        assert_eq!(
+            cluster.core.state.history.back().unwrap().ended.unwrap().1,
+            Outcome::Unverified
+        );
     }
 }
 
@@ -328,7 +371,10 @@ fn an_alarm_outlasts_a_change_of_leader_unless_it_is_over() {
     cluster.run(10 * SECOND);
     cluster.elect();
     for _ in 0..40 {
-        assert_eq!(cluster.core.leader.health_digest().alarms, [("site-unhealthy", 1)].into());
+        assert_eq!(
+            cluster.core.leader.health_digest().alarms,
+            [("site-unhealthy", 1)].into()
+        );
         cluster.run(SECOND / 4);
     }
     cluster.sick.clear();
@@ -361,10 +407,18 @@ fn the_site_of_the_owner_decides_a_lasting_tie_of_health_votes() {
     cluster.run(10 * SECOND);
     assert_eq!(unhealthy_sites(&cluster), ["sbg"]);
 
-    let request = move_request(MoveKind::Switchover, MoveTarget::Best, &[SafetyRule::TargetHealthy]);
+    let request = move_request(
+        MoveKind::Switchover,
+        MoveTarget::Best,
+        &[SafetyRule::TargetHealthy],
+    );
     cluster.request(OperatorAction::Move(request)).unwrap();
     cluster.run_until("the end of the move", Cluster::is_settled);
-    assert_eq!(unhealthy_sites(&cluster), [""; 0], "the new owner's upstreams return immediately");
+    assert_eq!(
+        unhealthy_sites(&cluster),
+        [""; 0],
+        "the new owner's upstreams return immediately"
+    );
     cluster.run(10 * SECOND);
     assert_eq!(unhealthy_sites(&cluster), ["gra"]);
 }
@@ -376,7 +430,10 @@ fn a_short_cut_or_an_owner_without_upstreams_ejects_none_of_the_other_site() {
         // Its probes fail one after the other.
         |cluster, second| {
             cluster.network.are_sites_apart = true;
-            cluster.network.without_upstreams.extend((second == 2).then_some(GRA));
+            cluster
+                .network
+                .without_upstreams
+                .extend((second == 2).then_some(GRA));
         },
     ];
     for fault in faults {
@@ -384,7 +441,10 @@ fn a_short_cut_or_an_owner_without_upstreams_ejects_none_of_the_other_site() {
         for second in 0..30 {
             fault(&mut cluster, second);
             cluster.run(SECOND);
-            assert!(!unhealthy_sites(&cluster).contains(&"sbg"), "after {second} s");
+            assert!(
+                !unhealthy_sites(&cluster).contains(&"sbg"),
+                "after {second} s"
+            );
         }
     }
 }
@@ -393,10 +453,14 @@ fn a_short_cut_or_an_owner_without_upstreams_ejects_none_of_the_other_site() {
 fn a_move_for_a_lost_route_leaves_the_attempt_for_failing_probes() {
     let mut cluster = cluster();
     break_path(&mut cluster, GRA, LostRoute);
-    cluster.run_until("the first move", |cluster| cluster.owner_node() == Some(SBG) && cluster.is_settled());
+    cluster.run_until("the first move", |cluster| {
+        cluster.owner_node() == Some(SBG) && cluster.is_settled()
+    });
     cluster.network.faults.clear();
     cluster.network.dropped.clear();
     cluster.network.lossy.insert(SBG);
     keep_traffic(&mut cluster);
-    cluster.run_until_within("the second move", 70 * SECOND, |cluster| cluster.owner_node() == Some(GRA));
+    cluster.run_until_within("the second move", 70 * SECOND, |cluster| {
+        cluster.owner_node() == Some(GRA)
+    });
 }

@@ -12,7 +12,9 @@ fn spec(cluster: &Cluster) -> ClusterSpec {
 }
 
 fn with_port(mut spec: ClusterSpec, port: &str) -> ClusterSpec {
-    spec.upstreams.iter_mut().for_each(|it| it.address = format!("{}:{port}", &it.address[..9]));
+    spec.upstreams
+        .iter_mut()
+        .for_each(|it| it.address = format!("{}:{port}", &it.address[..9]));
     spec
 }
 
@@ -22,7 +24,10 @@ fn on_trial(change: impl FnOnce(ClusterSpec) -> ClusterSpec) -> (Cluster, Cluste
     cluster.time_step = Duration::from_millis(25);
     cluster.run(10 * SECOND);
     let former = spec(&cluster);
-    let command = Command::TrySpec { spec: change(former.clone()).into(), duration: 60 * SECOND };
+    let command = Command::TrySpec {
+        spec: change(former.clone()).into(),
+        duration: 60 * SECOND,
+    };
     cluster.request(OperatorAction::Propose(command)).unwrap();
     (cluster, former)
 }
@@ -46,7 +51,10 @@ fn a_bad_change_is_undone_once_also_by_the_next_leader() {
     let revision = cluster.core.state.spec_revision;
     // The upstreams stay dead, which must not bring the bad change back.
     cluster.run(90 * SECOND);
-    assert_eq!((spec(&cluster), cluster.core.state.spec_revision), (former, revision));
+    assert_eq!(
+        (spec(&cluster), cluster.core.state.spec_revision),
+        (former, revision)
+    );
 }
 
 #[test]
@@ -57,7 +65,10 @@ fn a_good_change_stays_through_a_lost_site_and_an_election() {
     cluster.fail_upstreams("gra");
     cluster.elect();
     cluster.run(70 * SECOND);
-    assert_eq!((spec(&cluster), outcome(&cluster)), (with_port(former, "3444"), Some(&TrialOutcome::Kept)));
+    assert_eq!(
+        (spec(&cluster), outcome(&cluster)),
+        (with_port(former, "3444"), Some(&TrialOutcome::Kept))
+    );
 }
 
 #[test]
@@ -76,10 +87,17 @@ fn a_failure_that_the_change_cannot_cause_undoes_nothing() {
 fn a_later_change_is_never_undone() {
     let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
     let later = with_port(former, "3445");
-    cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: later.clone().into() })).unwrap();
+    cluster
+        .request(OperatorAction::Propose(Command::ApplySpec {
+            spec: later.clone().into(),
+        }))
+        .unwrap();
     fail_all_upstreams(&mut cluster);
     cluster.run(70 * SECOND);
-    assert_eq!((spec(&cluster), outcome(&cluster)), (later, Some(&TrialOutcome::Superseded)));
+    assert_eq!(
+        (spec(&cluster), outcome(&cluster)),
+        (later, Some(&TrialOutcome::Superseded))
+    );
 }
 
 #[test]
@@ -88,7 +106,10 @@ fn no_trial_passes_beside_an_older_failure_that_it_could_cause() {
     cluster.run(70 * SECOND);
     fail_all_upstreams(&mut cluster);
     cluster.run(20 * SECOND);
-    let command = Command::TrySpec { spec: with_port(spec(&cluster), "3445").into(), duration: 30 * SECOND };
+    let command = Command::TrySpec {
+        spec: with_port(spec(&cluster), "3445").into(),
+        duration: 30 * SECOND,
+    };
     cluster.request(OperatorAction::Propose(command)).unwrap();
     cluster.run(29 * SECOND);
     assert_eq!(outcome(&cluster), None, "a repair has its whole time");
@@ -105,11 +126,22 @@ fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
         cluster.run(pause);
         let mut later = spec(&cluster);
         later.health.interval.0 /= 2;
-        cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: later.into() })).unwrap();
+        cluster
+            .request(OperatorAction::Propose(Command::ApplySpec {
+                spec: later.into(),
+            }))
+            .unwrap();
         cluster.run(20 * SECOND);
         let state = &cluster.core.state;
-        let summary = cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), state).unwrap();
-        let (problem, text) = (&summary.problems[0], summary.problem_text(state, &summary.problems[0]));
+        let summary = cluster
+            .core
+            .leader
+            .summary(BootTime(cluster.now), cluster.wall(), state)
+            .unwrap();
+        let (problem, text) = (
+            &summary.problems[0],
+            summary.problem_text(state, &summary.problems[0]),
+        );
         assert_eq!(problem.repair, Some(Repair::Rollback(good)));
         assert!(
             text.title.contains(".address") && text.remedy.contains(&format!("--revision {good}`")),
@@ -120,16 +152,28 @@ fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
 
 #[test]
 fn a_repair_is_not_blamed_for_a_later_failure() {
-    for (repaired_port, pause, is_blamed) in [(None, 100, false), (Some("3445"), 100, false), (None, 0, true)]
-    {
+    for (repaired_port, pause, is_blamed) in [
+        (None, 100, false),
+        (Some("3445"), 100, false),
+        (None, 0, true),
+    ] {
         let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
-        let repaired = repaired_port.map_or_else(|| former.clone(), |port| with_port(former.clone(), port));
+        let repaired =
+            repaired_port.map_or_else(|| former.clone(), |port| with_port(former.clone(), port));
         cluster.run(3 * SECOND);
-        cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: repaired.into() })).unwrap();
+        cluster
+            .request(OperatorAction::Propose(Command::ApplySpec {
+                spec: repaired.into(),
+            }))
+            .unwrap();
         cluster.run(pause * SECOND);
         fail_all_upstreams(&mut cluster);
         cluster.run(20 * SECOND);
-        assert_eq!(is_change_blamed(&cluster), is_blamed, "{repaired_port:?}, {pause} s");
+        assert_eq!(
+            is_change_blamed(&cluster),
+            is_blamed,
+            "{repaired_port:?}, {pause} s"
+        );
     }
 }
 
@@ -141,16 +185,26 @@ fn only_a_change_that_is_no_rollback_is_blamed_for_a_late_fault_of_the_nodes() {
             spec
         });
         if is_rolled_back {
-            cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: former.into() })).unwrap();
+            cluster
+                .request(OperatorAction::Propose(Command::ApplySpec {
+                    spec: former.into(),
+                }))
+                .unwrap();
         }
         cluster.run(100 * SECOND);
-        cluster.expired.extend(spec(&cluster).nodes.iter().map(|node| node.id));
+        cluster
+            .expired
+            .extend(spec(&cluster).nodes.iter().map(|node| node.id));
         cluster.run(20 * SECOND);
         assert_eq!(is_change_blamed(&cluster), !is_rolled_back);
     }
 }
 
 fn is_change_blamed(cluster: &Cluster) -> bool {
-    let summary = cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
+    let summary =
+        cluster
+            .core
+            .leader
+            .summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
     matches!(summary.unwrap().problems[0].cause, Cause::Change { .. })
 }

@@ -26,14 +26,31 @@ fn an_address_is_renamed_after_its_owner_releases_it() {
     let action = with(&cluster, std::slice::from_ref(&renamed));
     cluster.request(action).unwrap();
     assert!(
-        cluster.core.state.spec.as_ref().unwrap().floating_ip(&renamed.name).is_none(),
+        cluster
+            .core
+            .state
+            .spec
+            .as_ref()
+            .unwrap()
+            .floating_ip(&renamed.name)
+            .is_none(),
         "it is still held"
     );
     let took = cluster.run_until("the placement", |cluster| {
-        cluster.core.state.owner(&renamed.name).is_some_and(|o| !o.revoked)
+        cluster
+            .core
+            .state
+            .owner(&renamed.name)
+            .is_some_and(|o| !o.revoked)
     });
-    assert!(took < cluster.wait(), "{took:?}: the owner reports its release");
-    assert_eq!((cluster.owner(), cluster.core.state.pending_spec.as_ref()), (None, None));
+    assert!(
+        took < cluster.wait(),
+        "{took:?}: the owner reports its release"
+    );
+    assert_eq!(
+        (cluster.owner(), cluster.core.state.pending_spec.as_ref()),
+        (None, None)
+    );
 }
 
 #[test]
@@ -44,9 +61,16 @@ fn a_changed_address_stays_at_its_owner() {
     moved.address = "127.0.0.20".parse().unwrap();
     let action = with(&cluster, std::slice::from_ref(&moved));
     cluster.request(action).unwrap();
-    cluster.run_until("the move", |cluster| cluster.owner().is_some_and(|owner| owner.token > before.token));
+    cluster.run_until("the move", |cluster| {
+        cluster
+            .owner()
+            .is_some_and(|owner| owner.token > before.token)
+    });
     assert_eq!(cluster.owner_node(), Some(before.node));
-    assert_eq!(cluster.core.state.spec.as_ref().unwrap().floating_ips, [moved]);
+    assert_eq!(
+        cluster.core.state.spec.as_ref().unwrap().floating_ips,
+        [moved]
+    );
     cluster.run_until("the end of the move", Cluster::is_settled);
     assert_eq!(cluster.core.state.pending_spec, None);
 }
@@ -77,8 +101,12 @@ fn an_address_whose_owner_is_silent_is_free_when_its_lease_has_ended() {
     cluster.run_until("the release", |cluster| cluster.owner().is_none());
     let took = cluster.since(granted);
     assert!(took >= cluster.wait(), "{took:?}, W = {:?}", cluster.wait());
-    let moves =
-        cluster.core.state.history.iter().filter(|operation| operation.reason == Reason::Reconfigured);
+    let moves = cluster
+        .core
+        .state
+        .history
+        .iter()
+        .filter(|operation| operation.reason == Reason::Reconfigured);
     assert_eq!(moves.count(), 1, "the history is for moves");
 }
 
@@ -92,17 +120,32 @@ fn a_removed_address_does_not_affect_the_election_order() {
     let (first, _) = names(&cluster);
     let action = with(&cluster, &[first, second.clone()]);
     cluster.request(action).unwrap();
-    cluster.run_until("both are placed", |cluster| cluster.core.state.owner(&second.name).is_some());
+    cluster.run_until("both are placed", |cluster| {
+        cluster.core.state.owner(&second.name).is_some()
+    });
     let turn = |cluster: &Cluster, node| {
         let order = twinsite_controller::election_order(&cluster.core.state);
         order.iter().position(|other| *other == node).unwrap()
     };
     assert!(turn(&cluster, GRA_1) > 1, "its site owns both");
-    let quiet = |cluster: &Cluster| cluster.core.state.floating_ips.values().all(|ip| ip.operation.is_none());
+    let quiet = |cluster: &Cluster| {
+        cluster
+            .core
+            .state
+            .floating_ips
+            .values()
+            .all(|ip| ip.operation.is_none())
+    };
     cluster.run_until("all is quiet", quiet);
     let action = with(&cluster, &[]);
     cluster.request(action).unwrap();
-    cluster.run_until("both are free", |cluster| cluster.core.state.pending_spec.is_none());
-    assert_eq!(turn(&cluster, GRA_1), 0, "an unnamed address does not count");
+    cluster.run_until("both are free", |cluster| {
+        cluster.core.state.pending_spec.is_none()
+    });
+    assert_eq!(
+        turn(&cluster, GRA_1),
+        0,
+        "an unnamed address does not count"
+    );
     assert_eq!(turn(&cluster, WITNESS), 4);
 }

@@ -18,9 +18,16 @@ impl<'a> KeyPositions<'a> {
     /// Parses a text. After a syntax error, some keys may be missing.
     pub fn of(text: &'a str) -> Self {
         let (root, errors) = DeTable::parse_recoverable(text);
-        let lines = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
+        let lines = std::iter::once(0)
+            .chain(text.match_indices('\n').map(|(at, _)| at + 1))
+            .collect();
         let root = Spanned::new(0..0, DeValue::Table(root.into_inner()));
-        Self { text, lines, root, is_valid_syntax: errors.is_empty() }
+        Self {
+            text,
+            lines,
+            root,
+            is_valid_syntax: errors.is_empty(),
+        }
     }
 
     /// Creates a diagnostic at a key such as `node[2] (gra-2).site`. An omitted key gets the position of its table.
@@ -28,21 +35,34 @@ impl<'a> KeyPositions<'a> {
         let position = self.offset(key).map(|offset| {
             let line = self.lines.partition_point(|start| *start <= offset);
             let start = self.lines[line - 1];
-            TextPosition { line, ..TextPosition::at(&self.text[start..], offset - start) }
+            TextPosition {
+                line,
+                ..TextPosition::at(&self.text[start..], offset - start)
+            }
         });
-        Diagnostic { position, key: Some(key.to_owned()), message: message.into() }
+        Diagnostic {
+            position,
+            key: Some(key.to_owned()),
+            message: message.into(),
+        }
     }
 
     fn offset(&self, key: &str) -> Option<usize> {
         let (mut value, mut offset) = (&self.root, None);
         for part in key.split('.') {
             let name = part.split(['[', ' ']).next().unwrap_or(part);
-            let Some((found, child)) = value.get_ref().as_table().and_then(|table| table.get_key_value(name))
+            let Some((found, child)) = value
+                .get_ref()
+                .as_table()
+                .and_then(|table| table.get_key_value(name))
             else {
                 break;
             };
             (value, offset) = (child, Some(found.span().start));
-            let number = part.split(['[', ']']).nth(1).and_then(|number| number.parse::<usize>().ok());
+            let number = part
+                .split(['[', ']'])
+                .nth(1)
+                .and_then(|number| number.parse::<usize>().ok());
             if let Some(item) =
                 number.and_then(|number| value.get_ref().as_array()?.get(number.checked_sub(1)?))
             {

@@ -2,7 +2,10 @@
 
 /// Returns the problem and the remedy for a line that is not valid TOML.
 pub(super) fn explain(problem: &str, line: &str) -> String {
-    let line = line.strip_suffix('\r').unwrap_or(line).trim_start_matches('\u{feff}');
+    let line = line
+        .strip_suffix('\r')
+        .unwrap_or(line)
+        .trim_start_matches('\u{feff}');
     let code = outside_strings(line);
     if let Some(message) = code.chars().find_map(foreign_character) {
         return message;
@@ -77,7 +80,9 @@ fn foreign_character(character: char) -> Option<String> {
             ("a typographic quote", "write \" instead")
         }
         '–' | '—' | '−' => ("a typographic dash", "write - instead"),
-        '\u{a0}' | '\u{202f}' | '\u{2007}' => ("a no-break space", "write an ordinary space instead"),
+        '\u{a0}' | '\u{202f}' | '\u{2007}' => {
+            ("a no-break space", "write an ordinary space instead")
+        }
         '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}' | '\u{1a}' => {
             ("an invisible character", "remove it")
         }
@@ -86,11 +91,15 @@ fn foreign_character(character: char) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("this line has {name} (U+{:04X}); {remedy}", u32::from(character)))
+    Some(format!(
+        "this line has {name} (U+{:04X}); {remedy}",
+        u32::from(character)
+    ))
 }
 
 fn is_boolean_word(value: &str) -> bool {
-    const WORDS: [&str; 12] =
-        ["true", "false", "yes", "no", "on", "off", "y", "n", "oui", "non", "ja", "nein"];
+    const WORDS: [&str; 12] = [
+        "true", "false", "yes", "no", "on", "off", "y", "n", "oui", "non", "ja", "nein",
+    ];
     WORDS.iter().any(|word| value.eq_ignore_ascii_case(word))
 }

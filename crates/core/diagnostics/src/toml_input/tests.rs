@@ -63,7 +63,11 @@ const MISTAKES: &[(&str, &str, &str)] = &[
 
 /// Syntax errors as the right text, its replacement, and a part of the message. The parser chooses the column.
 const SYNTAX_ERRORS: &[(&str, &str, &str)] = &[
-    ("name =", "name\u{a0}=", "a no-break space (U+00A0); write an ordinary space"),
+    (
+        "name =",
+        "name\u{a0}=",
+        "a no-break space (U+00A0); write an ordinary space",
+    ),
     ("\"meet\"", "\"meet”", "a typographic quote (U+201D)"),
     ("\"meet\"", "\"“a”\u{a0}\";", "remove the last `;`"),
     ("\"meet\"", r#""C:\data""#, "single quotes"),
@@ -77,21 +81,31 @@ const SYNTAX_ERRORS: &[(&str, &str, &str)] = &[
 ];
 
 fn error(right: &str, wrong: &str) -> String {
-    parse_toml::<Sample>(&SAMPLE.replacen(right, wrong, 1)).unwrap_err().to_string()
+    parse_toml::<Sample>(&SAMPLE.replacen(right, wrong, 1))
+        .unwrap_err()
+        .to_string()
 }
 
 #[test]
 fn mistakes_get_position_key_and_remedy() {
     parse_toml::<Sample>(SAMPLE).unwrap();
-    let messages = MISTAKES.iter().map(|(right, wrong, expected)| (error(right, wrong), expected));
-    let wrong: Vec<_> = messages.filter(|(message, expected)| !message.starts_with(*expected)).collect();
+    let messages = MISTAKES
+        .iter()
+        .map(|(right, wrong, expected)| (error(right, wrong), expected));
+    let wrong: Vec<_> = messages
+        .filter(|(message, expected)| !message.starts_with(*expected))
+        .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
 fn syntax_errors_name_their_cause() {
-    let messages = SYNTAX_ERRORS.iter().map(|(right, wrong, expected)| (error(right, wrong), expected));
-    let wrong: Vec<_> = messages.filter(|(message, expected)| !message.contains(*expected)).collect();
+    let messages = SYNTAX_ERRORS
+        .iter()
+        .map(|(right, wrong, expected)| (error(right, wrong), expected));
+    let wrong: Vec<_> = messages
+        .filter(|(message, expected)| !message.contains(*expected))
+        .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -99,7 +113,11 @@ fn syntax_errors_name_their_cause() {
 fn a_key_is_found_by_its_path() {
     let text = format!("{SAMPLE}[[node]]\n  peer = 1\n");
     let keys = KeyPositions::of(&text);
-    let position = |key| keys.diagnostic(key, "").position.map(|position| position.to_string());
+    let position = |key| {
+        keys.diagnostic(key, "")
+            .position
+            .map(|position| position.to_string())
+    };
     assert_eq!(position("node[2] (gra-2).peer").unwrap(), "10:3");
     assert_eq!(position("node[2] (gra-2).omitted").unwrap(), "9:1");
     assert_eq!(position("health.response_timeout").unwrap(), "4:1");

@@ -19,10 +19,16 @@ pub(super) fn explain(problem: &str, key: &str, line: &str) -> String {
     } else if problem.starts_with("invalid IP") && problem.ends_with("address syntax") {
         "this is not an IP address; write it like \"203.0.113.10\", without port, prefix length or spaces"
             .to_owned()
-    } else if let Some((found, expected)) =
-        problem.strip_prefix("invalid ").and_then(|rest| rest.rsplit_once(", expected "))
+    } else if let Some((found, expected)) = problem
+        .strip_prefix("invalid ")
+        .and_then(|rest| rest.rsplit_once(", expected "))
     {
-        mismatch(found.split_once(": ").map_or(found, |(_, found)| found), expected, key, line.trim_start())
+        mismatch(
+            found.split_once(": ").map_or(found, |(_, found)| found),
+            expected,
+            key,
+            line.trim_start(),
+        )
     } else {
         problem.to_owned()
     }
@@ -35,23 +41,35 @@ fn unknown(kind: &str, rest: &str) -> String {
     };
     let known: Vec<_> = list.split('`').skip(1).step_by(2).collect();
     let written = name.chars().take(64).collect::<String>().to_lowercase();
-    let similarities = known.iter().map(|known| (strsim::jaro(&written, known), known));
+    let similarities = known
+        .iter()
+        .map(|known| (strsim::jaro(&written, known), known));
     match similarities.max_by(|one, other| one.0.total_cmp(&other.0)) {
         Some((similarity, known)) if similarity >= SIMILARITY_MIN => {
             format!("unknown {kind} `{name}`; did you mean `{known}`?")
         }
-        _ => format!("unknown {kind} `{name}`; write one of: {}", known.join(", ")),
+        _ => format!(
+            "unknown {kind} `{name}`; write one of: {}",
+            known.join(", ")
+        ),
     }
 }
 
 /// Explains a value of the wrong type or size.
 fn mismatch(found: &str, expected: &str, key: &str, line: &str) -> String {
-    let table: String = key.split('[').map(|part| part.rsplit(']').next().unwrap_or(part)).collect();
-    if line.starts_with("[[") && (found == "map" || found == "sequence" || found.starts_with("length")) {
+    let table: String = key
+        .split('[')
+        .map(|part| part.rsplit(']').next().unwrap_or(part))
+        .collect();
+    if line.starts_with("[[")
+        && (found == "map" || found == "sequence" || found.starts_with("length"))
+    {
         return format!("this table cannot be repeated; write [{table}]");
     }
     let remedy = match expected {
-        "a sequence" if found == "map" => return format!("this table is one of a list; write [[{table}]]"),
+        "a sequence" if found == "map" => {
+            return format!("this table is one of a list; write [[{table}]]");
+        }
         "a sequence" => "a list in brackets, such as [80] or [\"a\"]".to_owned(),
         "a boolean" => "true or false, without quotes".to_owned(),
         "a string" | "path string" => "text in quotes".to_owned(),

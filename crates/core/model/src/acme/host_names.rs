@@ -12,7 +12,12 @@ pub struct HostNames(BTreeSet<String>);
 impl HostNames {
     /// Creates the set.
     pub fn new(hosts: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        Self(hosts.into_iter().map(|host| host.as_ref().to_ascii_lowercase()).collect())
+        Self(
+            hosts
+                .into_iter()
+                .map(|host| host.as_ref().to_ascii_lowercase())
+                .collect(),
+        )
     }
 
     /// Returns the names in alphabetical order.

@@ -1,7 +1,9 @@
 //! The schedule of orders: their time, authority, challenge type and node. It depends only on the replicated
 //! state, so delays and rate limits hold across failovers and restarts.
 
-use super::{AcmeState, HostNames, IssuedCertificate, ManagedCertificate, OrderFailure, stored_error};
+use super::{
+    AcmeState, HostNames, IssuedCertificate, ManagedCertificate, OrderFailure, stored_error,
+};
 use crate::ids::NodeId;
 use crate::spec::{AcmeSpec, AuthoritySpec, ChallengeKind};
 use crate::time::WallTime;
@@ -36,7 +38,10 @@ impl IssuedCertificate {
     /// Returns a time shortly before two thirds of the lifetime.
     fn default_renewal(&self, random: u64) -> WallTime {
         let latest = self.lifetime() / 3 * 2;
-        pick([self.begins.plus(latest / 20 * 19), self.begins.plus(latest)], random)
+        pick(
+            [self.begins.plus(latest / 20 * 19), self.begins.plus(latest)],
+            random,
+        )
     }
 }
 
@@ -48,10 +53,15 @@ impl ManagedCertificate {
     /// Plans the next attempt.
     pub fn plan(&self, acme: &AcmeSpec, hosts: &HostNames) -> OrderPlan {
         let failures = self.failure.as_ref().map_or(0, |failure| failure.count);
-        let due =
-            self.due_at(acme).max(self.failure.as_ref().map_or(WallTime(0), |failure| failure.retry_at));
+        let due = self.due_at(acme).max(
+            self.failure
+                .as_ref()
+                .map_or(WallTime(0), |failure| failure.retry_at),
+        );
         let allowed_at = |authority: &AuthoritySpec| {
-            self.rate_limits.get(&authority.directory).map_or(due, |until| due.max(*until))
+            self.rate_limits
+                .get(&authority.directory)
+                .map_or(due, |until| due.max(*until))
         };
         let mut authorities = acme.authorities();
         let turn = (failures / FAILURES_PER_AUTHORITY) as usize % authorities.len();
@@ -61,12 +71,19 @@ impl ManagedCertificate {
         let mut challenges = acme.challenges_for(hosts).to_vec();
         let turn = failures as usize % challenges.len();
         challenges.rotate_left(turn);
-        OrderPlan { at: allowed_at(&authority), authority, challenges }
+        OrderPlan {
+            at: allowed_at(&authority),
+            authority,
+            challenges,
+        }
     }
 
     /// Returns the time from which a new certificate is needed, regardless of failures.
     fn due_at(&self, acme: &AcmeSpec) -> WallTime {
-        let Some(current) = self.current.as_ref().filter(|_| !self.is_requested && self.order.is_none())
+        let Some(current) = self
+            .current
+            .as_ref()
+            .filter(|_| !self.is_requested && self.order.is_none())
         else {
             return WallTime(0);
         };
@@ -75,16 +92,26 @@ impl ManagedCertificate {
         if !current.authority.as_ref().is_none_or(is_configured) {
             return WallTime(0);
         }
-        let wanted = if self.is_key_lost { WallTime(0) } else { self.renew_at };
-        let oldest = self.issuances.first().filter(|_| self.issuances.len() >= ISSUANCES_MAX);
-        oldest.map_or(wanted, |oldest| wanted.max(oldest.plus(ISSUANCE_PERIOD.min(current.lifetime()))))
+        let wanted = if self.is_key_lost {
+            WallTime(0)
+        } else {
+            self.renew_at
+        };
+        let oldest = self
+            .issuances
+            .first()
+            .filter(|_| self.issuances.len() >= ISSUANCES_MAX);
+        oldest.map_or(wanted, |oldest| {
+            wanted.max(oldest.plus(ISSUANCE_PERIOD.min(current.lifetime())))
+        })
     }
 
     /// Makes a certificate the current one, and ends the order. `random` spreads the renewals.
     pub fn install(&mut self, certificate: IssuedCertificate, now: WallTime, random: u64) {
         if certificate.authority.is_some() {
             self.issuances.push(now);
-            self.issuances.drain(..self.issuances.len().saturating_sub(ISSUANCES_MAX));
+            self.issuances
+                .drain(..self.issuances.len().saturating_sub(ISSUANCES_MAX));
         }
         self.renew_at = certificate.default_renewal(random);
         let replaced = self.current.replace(certificate);
@@ -114,7 +141,11 @@ impl ManagedCertificate {
             count: before.saturating_add(1),
             error: stored_error(error),
             at: now,
-            retry_at: now.plus(acme.retry_delay.0.saturating_mul(1 << before.min(DOUBLINGS_MAX))),
+            retry_at: now.plus(
+                acme.retry_delay
+                    .0
+                    .saturating_mul(1 << before.min(DOUBLINGS_MAX)),
+            ),
             node,
         });
     }
@@ -122,7 +153,9 @@ impl ManagedCertificate {
     /// Whether an operator should look at the certificate: its orders fail repeatedly, or the renewal is overdue.
     pub fn needs_attention(&self, now: WallTime) -> bool {
         let failures = self.failure.as_ref().map_or(0, |failure| failure.count);
-        let Some(current) = self.current.as_ref().filter(|_| !self.is_key_lost) else { return failures > 0 };
+        let Some(current) = self.current.as_ref().filter(|_| !self.is_key_lost) else {
+            return failures > 0;
+        };
         let is_late = current.expires.since(now) < current.lifetime() / 4;
         let is_overdue = failures > 0 || now.since(self.renew_at) > current.lifetime() / 20;
         failures >= FAILURES_FOR_ALARM || (is_late && is_overdue)
@@ -132,12 +165,27 @@ impl ManagedCertificate {
 /// Chooses the issuer among the reachable serving nodes, which are sorted by id. The issuer stays unless it is
 /// unreachable, or the newest failure may be local to it.
 pub fn choose_issuer(state: &AcmeState, reachable: &[NodeId]) -> Option<NodeId> {
-    let failures = state.certificates.values().filter_map(|managed| managed.failure.as_ref());
-    let suspect = failures.max_by_key(|failure| failure.at).and_then(|failure| failure.node);
-    let has_running_order = state.certificates.values().any(|it| it.order.is_some() && it.failure.is_none());
-    let stays =
-        |issuer: &NodeId| reachable.contains(issuer) && (suspect != Some(*issuer) || has_running_order);
-    let next = || reachable.iter().find(|node| Some(**node) > state.issuer).or(reachable.first()).copied();
+    let failures = state
+        .certificates
+        .values()
+        .filter_map(|managed| managed.failure.as_ref());
+    let suspect = failures
+        .max_by_key(|failure| failure.at)
+        .and_then(|failure| failure.node);
+    let has_running_order = state
+        .certificates
+        .values()
+        .any(|it| it.order.is_some() && it.failure.is_none());
+    let stays = |issuer: &NodeId| {
+        reachable.contains(issuer) && (suspect != Some(*issuer) || has_running_order)
+    };
+    let next = || {
+        reachable
+            .iter()
+            .find(|node| Some(**node) > state.issuer)
+            .or(reachable.first())
+            .copied()
+    };
     state.issuer.filter(stays).or_else(next)
 }
 

@@ -12,55 +12,94 @@ use std::sync::Arc;
 const UNCHANGED: HandlerResult = Ok((Effect::Unchanged, Vec::new()));
 
 impl State {
-    pub(super) fn apply_acme(&mut self, revision: Revision, command: &AcmeCommand) -> HandlerResult {
+    pub(super) fn apply_acme(
+        &mut self,
+        revision: Revision,
+        command: &AcmeCommand,
+    ) -> HandlerResult {
         let spec = self.spec.clone().ok_or(Refusal::NoSpec)?;
         let wanted = spec.acme_certificates();
         let is_wanted = |hosts: &HostNames| {
-            wanted.contains(hosts).then_some(()).ok_or_else(|| Refusal::UnknownCertificate(hosts.clone()))
+            wanted
+                .contains(hosts)
+                .then_some(())
+                .ok_or_else(|| Refusal::UnknownCertificate(hosts.clone()))
         };
         let mut events = Vec::new();
         match command {
             AcmeCommand::AppointIssuer { node } => {
-                spec.node(*node).filter(|node| node.kind.serves()).ok_or(Refusal::UnknownNode(*node))?;
+                spec.node(*node)
+                    .filter(|node| node.kind.serves())
+                    .ok_or(Refusal::UnknownNode(*node))?;
                 if self.acme.issuer.replace(*node) == Some(*node) {
                     return UNCHANGED;
                 }
             }
-            AcmeCommand::SetAccount { issuer, authority, account } => {
+            AcmeCommand::SetAccount {
+                issuer,
+                authority,
+                account,
+            } => {
                 self.check_issuer(*issuer)?;
                 match account {
-                    Some(account) => self.acme.accounts.insert(authority.clone(), account.clone()),
+                    Some(account) => self
+                        .acme
+                        .accounts
+                        .insert(authority.clone(), account.clone()),
                     None => self.acme.accounts.remove(authority),
                 };
             }
-            AcmeCommand::SetAuthorityError { issuer, authority, error } => {
+            AcmeCommand::SetAuthorityError {
+                issuer,
+                authority,
+                error,
+            } => {
                 self.check_issuer(*issuer)?;
                 let former = match error {
-                    Some(error) => self.acme.authority_errors.insert(authority.clone(), error.clone()),
+                    Some(error) => self
+                        .acme
+                        .authority_errors
+                        .insert(authority.clone(), error.clone()),
                     None => self.acme.authority_errors.remove(authority),
                 };
                 if former == *error {
                     return UNCHANGED;
                 }
             }
-            AcmeCommand::Update { issuer, hosts, record } => {
+            AcmeCommand::Update {
+                issuer,
+                hosts,
+                record,
+            } => {
                 self.check_issuer(*issuer)?;
                 is_wanted(hosts)?;
-                let (expected, actual) = (record.revision, self.managed_certificate(hosts).revision);
+                let (expected, actual) =
+                    (record.revision, self.managed_certificate(hosts).revision);
                 if expected != actual {
                     return Err(Refusal::RevisionMismatch { expected, actual });
                 }
-                events.push(self.put_certificate(revision, hosts, ManagedCertificate::clone(record)));
+                events.push(self.put_certificate(
+                    revision,
+                    hosts,
+                    ManagedCertificate::clone(record),
+                ));
             }
             AcmeCommand::Renew { certificates } => {
                 certificates.iter().try_for_each(is_wanted)?;
-                events.extend(certificates.iter().filter_map(|hosts| self.request_renewal(revision, hosts)));
+                events.extend(
+                    certificates
+                        .iter()
+                        .filter_map(|hosts| self.request_renewal(revision, hosts)),
+                );
                 if events.is_empty() {
                     return UNCHANGED;
                 }
             }
             AcmeCommand::Import { hosts, certificate } => {
-                let covered: Vec<_> = wanted.iter().filter(|wanted| hosts.covers_all(wanted)).collect();
+                let covered: Vec<_> = wanted
+                    .iter()
+                    .filter(|wanted| hosts.covers_all(wanted))
+                    .collect();
                 if covered.is_empty() {
                     return Err(Refusal::UnknownCertificate(hosts.clone()));
                 }
@@ -77,11 +116,19 @@ impl State {
 
     /// Returns the record of a certificate, which is empty before the first order.
     pub fn managed_certificate(&self, hosts: &HostNames) -> ManagedCertificate {
-        self.acme.certificates.get(hosts).map(|record| ManagedCertificate::clone(record)).unwrap_or_default()
+        self.acme
+            .certificates
+            .get(hosts)
+            .map(|record| ManagedCertificate::clone(record))
+            .unwrap_or_default()
     }
 
     fn check_issuer(&self, node: NodeId) -> Result<(), Refusal> {
-        if self.acme.issuer == Some(node) { Ok(()) } else { Err(Refusal::NotIssuer(node)) }
+        if self.acme.issuer == Some(node) {
+            Ok(())
+        } else {
+            Err(Refusal::NotIssuer(node))
+        }
     }
 
     /// An order that runs without failures already is the renewal.
@@ -102,15 +149,24 @@ impl State {
     ) -> Event {
         let (before, hosts) = (self.managed_certificate(names), names.clone());
         let event = match (&record.current, &record.failure) {
-            (Some(new), _) if record.current != before.current => {
-                Event::CertificateIssued { hosts, serial: new.serial.clone(), expires: new.expires }
-            }
-            (_, Some(new)) if record.failure != before.failure => {
-                Event::CertificateOrderFailed { hosts, error: new.error.clone() }
-            }
-            _ => Event::CertificateUpdated { hosts, status: record.status() },
+            (Some(new), _) if record.current != before.current => Event::CertificateIssued {
+                hosts,
+                serial: new.serial.clone(),
+                expires: new.expires,
+            },
+            (_, Some(new)) if record.failure != before.failure => Event::CertificateOrderFailed {
+                hosts,
+                error: new.error.clone(),
+            },
+            _ => Event::CertificateUpdated {
+                hosts,
+                status: record.status(),
+            },
         };
-        self.acme.certificates.insert(names.clone(), Arc::new(ManagedCertificate { revision, ..record }));
+        self.acme.certificates.insert(
+            names.clone(),
+            Arc::new(ManagedCertificate { revision, ..record }),
+        );
         event
     }
 
@@ -125,9 +181,17 @@ impl State {
             }
             wanted.contains(hosts) || record.is_available(now)
         });
-        let authorities = spec.acme.as_ref().map(AcmeSpec::authorities).unwrap_or_default();
-        self.acme.authority_errors.retain(|url, _| authorities.iter().any(|it| it.directory == *url));
-        self.acme.issuer =
-            self.acme.issuer.filter(|issuer| spec.acme.is_some() && spec.node(*issuer).is_some());
+        let authorities = spec
+            .acme
+            .as_ref()
+            .map(AcmeSpec::authorities)
+            .unwrap_or_default();
+        self.acme
+            .authority_errors
+            .retain(|url, _| authorities.iter().any(|it| it.directory == *url));
+        self.acme.issuer = self
+            .acme
+            .issuer
+            .filter(|issuer| spec.acme.is_some() && spec.node(*issuer).is_some());
     }
 }

@@ -7,14 +7,24 @@ use crate::state::{FloatingIpState, Pause, State};
 
 impl State {
     pub(super) fn begin_pause(&mut self, pause: Pause) -> (Effect, Vec<Event>) {
-        let event = Event::Paused { until: pause.until, by: pause.by.clone(), reason: pause.reason.clone() };
+        let event = Event::Paused {
+            until: pause.until,
+            by: pause.by.clone(),
+            reason: pause.reason.clone(),
+        };
         self.pause = Some(pause);
         (Effect::Done, vec![event])
     }
 
     pub(super) fn resume(&mut self, expired: bool, by: &str) -> (Effect, Vec<Event>) {
         match self.pause.take() {
-            Some(_) => (Effect::Done, vec![Event::Resumed { expired, by: by.to_owned() }]),
+            Some(_) => (
+                Effect::Done,
+                vec![Event::Resumed {
+                    expired,
+                    by: by.to_owned(),
+                }],
+            ),
             None => (Effect::Unchanged, Vec::new()),
         }
     }
@@ -27,6 +37,9 @@ impl State {
         self.automatic_failovers.clear();
         self.lost_incarnations.clear();
         self.forget_failed_owners();
-        (Effect::Done, vec![Event::BreakerReset { by: by.to_owned() }])
+        (
+            Effect::Done,
+            vec![Event::BreakerReset { by: by.to_owned() }],
+        )
     }
 }

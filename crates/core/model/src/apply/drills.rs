@@ -4,8 +4,8 @@ use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::command::Command;
 use crate::drill::{
-    DRILL_LENGTH_MAX, DRILL_TEXT_BYTES_MAX, DRILLS_MAX, DrillOutcome, DrillRecord, DrillStop, RunningDrill,
-    SUMMARY_BYTES_MAX,
+    DRILL_LENGTH_MAX, DRILL_TEXT_BYTES_MAX, DRILLS_MAX, DrillOutcome, DrillRecord, DrillStop,
+    RunningDrill, SUMMARY_BYTES_MAX,
 };
 use crate::event::Event;
 use crate::ids::{DrillId, OperationId, Revision};
@@ -35,7 +35,14 @@ pub enum DrillBlock {
 
 impl State {
     pub(super) fn begin_drill(&mut self, revision: Revision, command: &Command) -> HandlerResult {
-        let Command::BeginDrill { name, by, runner, incarnation, until } = command else {
+        let Command::BeginDrill {
+            name,
+            by,
+            runner,
+            incarnation,
+            until,
+        } = command
+        else {
             unreachable!("called for BeginDrill only");
         };
         check_length("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
@@ -83,7 +90,11 @@ impl State {
         if let Some(window) = drills.blocking(now, until) {
             return Some(DrillBlock::Window(window.clone(), until));
         }
-        if let Some(running) = self.floating_ips.values().find_map(|ip| ip.operation.as_ref()) {
+        if let Some(running) = self
+            .floating_ips
+            .values()
+            .find_map(|ip| ip.operation.as_ref())
+        {
             return Some(DrillBlock::Moving(running.id));
         }
         let paused = self.pause.as_ref().filter(|pause| pause.until > now)?;
@@ -98,8 +109,15 @@ impl State {
         if running.stop.is_some() {
             return Ok((Effect::Unchanged, Vec::new()));
         }
-        running.stop = Some(DrillStop { by: by.to_owned(), reason: reason.to_owned() });
-        let event = Event::DrillStopped { drill, by: by.to_owned(), reason: reason.to_owned() };
+        running.stop = Some(DrillStop {
+            by: by.to_owned(),
+            reason: reason.to_owned(),
+        });
+        let event = Event::DrillStopped {
+            drill,
+            by: by.to_owned(),
+            reason: reason.to_owned(),
+        };
         Ok((Effect::Done, vec![event]))
     }
 
@@ -116,7 +134,11 @@ impl State {
         if self.drills.len() >= DRILLS_MAX {
             self.drills.pop_front();
         }
-        let event = Event::DrillEnded { drill, name: running.name.clone(), outcome };
+        let event = Event::DrillEnded {
+            drill,
+            name: running.name.clone(),
+            outcome,
+        };
         self.drills.push_back(DrillRecord {
             id: drill,
             name: running.name,
@@ -133,5 +155,9 @@ impl State {
 
 fn check_length(what: &'static str, text: &str, max: usize) -> Result<(), Refusal> {
     let bytes = text.len();
-    if bytes <= max { Ok(()) } else { Err(Refusal::DrillTextTooLong { what, bytes, max }) }
+    if bytes <= max {
+        Ok(())
+    } else {
+        Err(Refusal::DrillTextTooLong { what, bytes, max })
+    }
 }

@@ -21,22 +21,44 @@ impl State {
         is_manual: bool,
     ) -> HandlerResult {
         let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        let named = spec.floating_ip(ip).ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))?;
+        let named = spec
+            .floating_ip(ip)
+            .ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))?;
         if !spec.may_close(named) {
             return Err(Refusal::EntranceMustStayOpen(ip.clone()));
         }
         // An operator's closure replaces an automatic one, which would end automatically.
-        if self.closure(ip).is_some_and(|running| running.is_manual || !is_manual) {
+        if self
+            .closure(ip)
+            .is_some_and(|running| running.is_manual || !is_manual)
+        {
             return Ok((Effect::Unchanged, Vec::new()));
         }
         let (now, entry) = (self.wall, &mut self.floating_ips[ip]);
-        let is_recent =
-            |last: &&Closure| !last.is_manual && last.ended.is_some_and(|at| now.since(at) < REPEAT_WINDOW);
-        let repeats =
-            entry.closure.as_ref().filter(is_recent).map_or(0, |last| last.repeats.saturating_add(1));
+        let is_recent = |last: &&Closure| {
+            !last.is_manual && last.ended.is_some_and(|at| now.since(at) < REPEAT_WINDOW)
+        };
+        let repeats = entry
+            .closure
+            .as_ref()
+            .filter(is_recent)
+            .map_or(0, |last| last.repeats.saturating_add(1));
         let why: String = why.chars().take(CAUSE_LENGTH_MAX).collect();
-        entry.closure = Some(Closure { since: now, ended: None, why: why.clone(), is_manual, repeats });
-        Ok((Effect::Done, vec![Event::EntranceChanged { ip: ip.clone(), is_open: false, why }]))
+        entry.closure = Some(Closure {
+            since: now,
+            ended: None,
+            why: why.clone(),
+            is_manual,
+            repeats,
+        });
+        Ok((
+            Effect::Done,
+            vec![Event::EntranceChanged {
+                ip: ip.clone(),
+                is_open: false,
+                why,
+            }],
+        ))
     }
 
     pub(super) fn open_entrance(&mut self, ip: &FloatingIpName, why: &str) -> (Effect, Vec<Event>) {
@@ -44,14 +66,29 @@ impl State {
             return (Effect::Unchanged, Vec::new());
         }
         let now = self.wall;
-        self.floating_ips[ip].closure.iter_mut().for_each(|closure| closure.ended = Some(now));
+        self.floating_ips[ip]
+            .closure
+            .iter_mut()
+            .for_each(|closure| closure.ended = Some(now));
         let why = why.chars().take(CAUSE_LENGTH_MAX).collect();
-        (Effect::Done, vec![Event::EntranceChanged { ip: ip.clone(), is_open: true, why }])
+        (
+            Effect::Done,
+            vec![Event::EntranceChanged {
+                ip: ip.clone(),
+                is_open: true,
+                why,
+            }],
+        )
     }
 
     /// Drops the closures of addresses that must be open by a new specification.
     pub(super) fn drop_forbidden_closures(&mut self, spec: &ClusterSpec) {
-        for (name, _) in self.floating_ips.clone().iter().filter(|(_, entry)| entry.closure.is_some()) {
+        for (name, _) in self
+            .floating_ips
+            .clone()
+            .iter()
+            .filter(|(_, entry)| entry.closure.is_some())
+        {
             if !spec.floating_ip(name).is_some_and(|ip| spec.may_close(ip)) {
                 self.floating_ips[name].closure = None;
             }

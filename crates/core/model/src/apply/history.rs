@@ -11,8 +11,11 @@ impl State {
     /// Appends a finished move, and drops old ones beyond the limit.
     pub(super) fn remember_operation(&mut self, operation: Operation) {
         self.history.push_back(Arc::new(operation));
-        let addresses =
-            self.spec.as_ref().filter(|_| self.format >= Format::SCALE).map(|spec| &spec.floating_ips);
+        let addresses = self
+            .spec
+            .as_ref()
+            .filter(|_| self.format >= Format::SCALE)
+            .map(|spec| &spec.floating_ips);
         let Some(addresses) = addresses else {
             if self.history.len() > HISTORY_MAX {
                 self.history.pop_front();
@@ -20,17 +23,24 @@ impl State {
             return;
         };
         // The controller judges an owner by the last moves of its address, so another address must not displace them.
-        let mut surplus: BTreeMap<&FloatingIpName, isize> =
-            addresses.iter().map(|ip| (&ip.name, -HISTORY_PER_ADDRESS.cast_signed())).collect();
+        let mut surplus: BTreeMap<&FloatingIpName, isize> = addresses
+            .iter()
+            .map(|ip| (&ip.name, -HISTORY_PER_ADDRESS.cast_signed()))
+            .collect();
         for operation in &self.history {
             if let Some(count) = surplus.get_mut(&operation.ip) {
                 *count += 1;
             }
         }
         while self.history.len() > HISTORY_MAX.max(HISTORY_PER_ADDRESS * addresses.len()) {
-            let is_spare = |old: &Arc<Operation>| surplus.get(&old.ip).is_none_or(|count| *count > 0);
+            let is_spare =
+                |old: &Arc<Operation>| surplus.get(&old.ip).is_none_or(|count| *count > 0);
             let oldest = self.history.iter().position(is_spare).unwrap_or_default();
-            if let Some(count) = self.history.remove(oldest).and_then(|old| surplus.get_mut(&old.ip)) {
+            if let Some(count) = self
+                .history
+                .remove(oldest)
+                .and_then(|old| surplus.get_mut(&old.ip))
+            {
                 *count -= 1;
             }
         }

@@ -14,14 +14,21 @@ use crate::time::WallTime;
 
 /// Returns a refusal if another member already has the id of a node being added.
 pub fn id_in_use(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
-    let member = known.node(node.id).filter(|member| member.name != node.name)?;
-    Some(Refusal::NodeIdInUse { id: node.id, name: member.name.clone() })
+    let member = known
+        .node(node.id)
+        .filter(|member| member.name != node.name)?;
+    Some(Refusal::NodeIdInUse {
+        id: node.id,
+        name: member.name.clone(),
+    })
 }
 
 /// Like `id_in_use`, but for a whole specification, which may rename a member. A node counts as another
 /// machine only if its address differs too.
 fn id_reused_by_other_machine(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
-    let has_moved = known.node(node.id).is_some_and(|member| member.peer != node.peer);
+    let has_moved = known
+        .node(node.id)
+        .is_some_and(|member| member.peer != node.peer);
     id_in_use(known, node).filter(|_| has_moved)
 }
 
@@ -41,7 +48,10 @@ impl State {
         if self.format < Format::AVAILABILITY {
             return Ok(());
         }
-        new.nodes.iter().find_map(|node| id_reused_by_other_machine(known, node)).map_or(Ok(()), Err)
+        new.nodes
+            .iter()
+            .find_map(|node| id_reused_by_other_machine(known, node))
+            .map_or(Ok(()), Err)
     }
 
     pub(super) fn withdraw_certificate(
@@ -58,10 +68,18 @@ impl State {
             return Err(Refusal::TooManyWithdrawn);
         }
         let reason: String = reason.chars().take(REASON_LENGTH_MAX).collect();
-        let event =
-            Event::CertificateWithdrawn { serial: serial.clone(), by: by.to_owned(), reason: reason.clone() };
-        let withdrawal = Withdrawal { since: now, by: by.to_owned(), reason };
-        self.withdrawn_certificates.insert(serial.clone(), withdrawal);
+        let event = Event::CertificateWithdrawn {
+            serial: serial.clone(),
+            by: by.to_owned(),
+            reason: reason.clone(),
+        };
+        let withdrawal = Withdrawal {
+            since: now,
+            by: by.to_owned(),
+            reason,
+        };
+        self.withdrawn_certificates
+            .insert(serial.clone(), withdrawal);
         self.expose_secrets();
         Ok((Effect::Done, vec![event]))
     }
@@ -71,7 +89,10 @@ impl State {
     pub(super) fn expose_secrets(&mut self) {
         if self.format >= Format::EXCLUSIONS {
             self.ticket_keys.clear();
-            self.acme.accounts.values_mut().for_each(|account| account.is_key_exposed = true);
+            self.acme
+                .accounts
+                .values_mut()
+                .for_each(|account| account.is_key_exposed = true);
         }
     }
 }
@@ -81,10 +102,16 @@ impl State {
     /// They must be a majority of the voters, because a late member may have an older program, and stop.
     pub fn members_read(&self, format: Format) -> bool {
         let Some(spec) = &self.spec else { return false };
-        let reads = |node: &NodeSpec| self.nodes.get(&node.id).map(|recorded| recorded.format_max >= format);
+        let reads = |node: &NodeSpec| {
+            self.nodes
+                .get(&node.id)
+                .map(|recorded| recorded.format_max >= format)
+        };
         let voters = spec.nodes.iter().filter(|node| node.kind.votes());
         let has_majority = 2 * voters.clone().filter_map(reads).count() > voters.count();
-        spec.nodes.iter().all(|node| reads(node).unwrap_or(format >= Format::EXCLUSIONS && has_majority))
+        spec.nodes
+            .iter()
+            .all(|node| reads(node).unwrap_or(format >= Format::EXCLUSIONS && has_majority))
     }
 
     pub(super) fn raise_format(&mut self, format: Format) -> HandlerResult {
@@ -92,7 +119,8 @@ impl State {
             return Ok((Effect::Unchanged, Vec::new()));
         }
         self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        if !self.members_read(format) && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly)
+        if !self.members_read(format)
+            && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly)
         {
             return Err(Refusal::FormatUnsupported(format));
         }
@@ -103,11 +131,21 @@ impl State {
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }
 
-    pub(super) fn record_incarnation(&mut self, node: NodeId, recorded: NodeIncarnation) -> HandlerResult {
+    pub(super) fn record_incarnation(
+        &mut self,
+        node: NodeId,
+        recorded: NodeIncarnation,
+    ) -> HandlerResult {
         if self.retired_nodes.contains(&node) {
             return Err(Refusal::RetiredNode(node));
         }
-        if self.spec.as_ref().ok_or(Refusal::NoSpec)?.node(node).is_none() {
+        if self
+            .spec
+            .as_ref()
+            .ok_or(Refusal::NoSpec)?
+            .node(node)
+            .is_none()
+        {
             return Err(Refusal::UnknownNode(node));
         }
         let (reads, used) = (recorded.format_max, self.format);
@@ -116,7 +154,11 @@ impl State {
         }
         let incarnation = recorded.incarnation;
         // Incarnations of one disk increase, so a late report cannot restore an earlier one.
-        if self.nodes.get(&node).is_some_and(|known| known.incarnation >= incarnation) {
+        if self
+            .nodes
+            .get(&node)
+            .is_some_and(|known| known.incarnation >= incarnation)
+        {
             return Ok((Effect::Unchanged, Vec::new()));
         }
         self.nodes.insert(node, recorded);

@@ -18,73 +18,139 @@ const AUTOMATIC_FAILOVERS_MAX: usize = 64;
 
 impl State {
     /// Applies a command that advances the journal of one floating IP.
-    pub(super) fn drive_operation(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
+    pub(super) fn drive_operation(
+        &mut self,
+        revision: Revision,
+        proposal: &Proposal,
+    ) -> HandlerResult {
         let now = self.wall;
         match &proposal.command {
             Command::BeginOperation { ip, .. } => self.begin_operation(revision, ip, proposal),
-            Command::StartStep { ip, operation, step } => {
+            Command::StartStep {
+                ip,
+                operation,
+                step,
+            } => {
                 self.running(ip, *operation)?.start(now, *step)?;
                 if *step == Step::Fence
                     && let Some(owner) = &mut self.floating_ip_mut(ip)?.owner
                 {
                     owner.revoked = true;
                 }
-                let event = Event::StepStarted { ip: ip.clone(), operation: *operation, step: *step };
+                let event = Event::StepStarted {
+                    ip: ip.clone(),
+                    operation: *operation,
+                    step: *step,
+                };
                 Ok((Effect::Done, vec![event]))
             }
-            Command::FinishStep { ip, operation, step, result, detail } => {
+            Command::FinishStep {
+                ip,
+                operation,
+                step,
+                result,
+                detail,
+            } => {
                 if matches!(step, Step::Fence | Step::Move) {
-                    return Err(Refusal::WrongStep { operation: *operation, step: *step });
+                    return Err(Refusal::WrongStep {
+                        operation: *operation,
+                        step: *step,
+                    });
                 }
-                self.running(ip, *operation)?.finish(now, *step, *result, detail)?;
-                Ok((Effect::Done, vec![finished(ip, *operation, *step, *result, detail)]))
+                self.running(ip, *operation)?
+                    .finish(now, *step, *result, detail)?;
+                Ok((
+                    Effect::Done,
+                    vec![finished(ip, *operation, *step, *result, detail)],
+                ))
             }
-            Command::CompleteFence { ip, operation, fence, detail } => {
+            Command::CompleteFence {
+                ip,
+                operation,
+                fence,
+                detail,
+            } => {
                 let entry = self.running(ip, *operation)?;
                 entry.finish(now, Step::Fence, StepResult::Done, detail)?;
                 entry.fence = Some(*fence);
                 let token = entry.from.as_ref().map(|owner| owner.token);
                 let events = vec![
                     finished(ip, *operation, Step::Fence, StepResult::Done, detail),
-                    Event::Fenced { ip: ip.clone(), operation: *operation, token, fence: *fence },
+                    Event::Fenced {
+                        ip: ip.clone(),
+                        operation: *operation,
+                        token,
+                        fence: *fence,
+                    },
                 ];
                 Ok((Effect::Done, events))
             }
             Command::Assign { ip, operation } => self.assign(ip, *operation),
-            Command::Retarget { ip, operation, target, target_incarnation, detail } => {
-                self.retarget(ip, *operation, (*target, *target_incarnation), detail)
-            }
-            Command::CloseOperation { ip, operation, outcome } => {
+            Command::Retarget {
+                ip,
+                operation,
+                target,
+                target_incarnation,
+                detail,
+            } => self.retarget(ip, *operation, (*target, *target_incarnation), detail),
+            Command::CloseOperation {
+                ip,
+                operation,
+                outcome,
+            } => {
                 let entry = self.running(ip, *operation)?;
                 if entry.token.is_none() || *outcome == Outcome::Aborted {
-                    return Err(Refusal::WrongStep { operation: *operation, step: Step::Verify });
+                    return Err(Refusal::WrongStep {
+                        operation: *operation,
+                        step: Step::Verify,
+                    });
                 }
                 Ok((Effect::Done, self.end_operation(ip, *outcome)))
             }
-            Command::AbortOperation { ip, operation, detail } => self.abort(ip, *operation, detail),
+            Command::AbortOperation {
+                ip,
+                operation,
+                detail,
+            } => self.abort(ip, *operation, detail),
             _ => unreachable!("carry_out sends only the commands listed above"),
         }
     }
 
     fn floating_ip_mut(&mut self, ip: &FloatingIpName) -> Result<&mut FloatingIpState, Refusal> {
-        self.floating_ips.get_mut(ip).ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))
+        self.floating_ips
+            .get_mut(ip)
+            .ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))
     }
 
     fn running(&mut self, ip: &FloatingIpName, id: OperationId) -> Result<&mut Operation, Refusal> {
         let running = self.floating_ip_mut(ip)?.operation.as_mut();
-        running.filter(|operation| operation.id == id).ok_or(Refusal::NoSuchOperation(id))
+        running
+            .filter(|operation| operation.id == id)
+            .ok_or(Refusal::NoSuchOperation(id))
     }
 
     /// Whether the specification names this address.
     fn names(&self, ip: &FloatingIpName) -> bool {
-        self.spec.as_ref().is_some_and(|spec| spec.floating_ip(ip).is_some())
+        self.spec
+            .as_ref()
+            .is_some_and(|spec| spec.floating_ip(ip).is_some())
     }
 
     fn live(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
-        let is_current = self.nodes.get(&node).is_some_and(|recorded| recorded.incarnation == incarnation);
-        let may_own =
-            self.spec.as_ref().and_then(|spec| spec.node(node)).is_some_and(|node| node.kind.may_own());
-        if is_current && may_own { Ok(()) } else { Err(Refusal::UnknownNode(node)) }
+        let is_current = self
+            .nodes
+            .get(&node)
+            .is_some_and(|recorded| recorded.incarnation == incarnation);
+        let may_own = self
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.node(node))
+            .is_some_and(|node| node.kind.may_own());
+        if is_current && may_own {
+            Ok(())
+        } else {
+            Err(Refusal::UnknownNode(node))
+        }
     }
 
     fn begin_operation(
@@ -119,12 +185,17 @@ impl State {
         }
         let current = entry.owner.as_ref().map(|owner| owner.token);
         if current != *from {
-            return Err(Refusal::OwnerChanged { given: *from, current });
+            return Err(Refusal::OwnerChanged {
+                given: *from,
+                current,
+            });
         }
         let left = entry.owner.clone();
         // A graceful stop is not a failure, because a rolling upgrade must not open the breaker.
         let failed = *kind == OperationKind::Failover && *reason != Reason::OwnerStopped;
-        let is_counted = left.as_ref().is_some_and(|owner| self.is_counted(owner, *reason, now));
+        let is_counted = left
+            .as_ref()
+            .is_some_and(|owner| self.is_counted(owner, *reason, now));
         let counts = failed && proposal.is_by_controller() && !is_counted;
         // Blocking the replacement of an owner that is gone would cause an outage.
         if counts && (self.format < Format::AVAILABILITY || reason.leaves_living_owner()) {
@@ -145,7 +216,11 @@ impl State {
             finished: Some((now, StepResult::Done)),
             detail: reason.as_str().to_owned(),
         };
-        let next = if kind.drains() { Step::Drain } else { Step::Fence };
+        let next = if kind.drains() {
+            Step::Drain
+        } else {
+            Step::Fence
+        };
         let evidence: Vec<_> = evidence.iter().take(EVIDENCE_MAX).cloned().collect();
         entry.operation = Some(Operation {
             id,
@@ -163,7 +238,12 @@ impl State {
             token: None,
             steps: vec![
                 decided,
-                StepRecord { step: next, started: now, finished: None, detail: String::new() },
+                StepRecord {
+                    step: next,
+                    started: now,
+                    finished: None,
+                    detail: String::new(),
+                },
             ],
             ended: None,
         });
@@ -174,8 +254,13 @@ impl State {
             self.automatic_failovers.push_back(now);
         }
         if let Some(owner) = left.filter(|_| failed && proposal.is_by_controller()) {
-            self.lost_incarnations
-                .insert(owner.node, LostIncarnation { incarnation: owner.incarnation, at: now });
+            self.lost_incarnations.insert(
+                owner.node,
+                LostIncarnation {
+                    incarnation: owner.incarnation,
+                    at: now,
+                },
+            );
         }
         let began = Event::OperationBegan {
             ip: ip.clone(),
@@ -185,7 +270,11 @@ impl State {
             target: *target,
             evidence,
         };
-        let started = Event::StepStarted { ip: ip.clone(), operation: id, step: next };
+        let started = Event::StepStarted {
+            ip: ip.clone(),
+            operation: id,
+            step: next,
+        };
         Ok((Effect::Began(id), vec![began, started]))
     }
 
@@ -213,12 +302,17 @@ impl State {
     /// Checks the breaker again at apply time. The controller checks it too, but a decision from an earlier
     /// term may still be unapplied, and be committed together with the new one.
     fn check_breaker(&self) -> Result<(), Refusal> {
-        let Some(policy) = self.spec.as_ref().map(|spec| &spec.policy) else { return Ok(()) };
+        let Some(policy) = self.spec.as_ref().map(|spec| &spec.policy) else {
+            return Ok(());
+        };
         let counted = self.automatic_failovers_within(policy.failover_window.0, self.wall);
         if counted < policy.failovers_max as usize {
             return Ok(());
         }
-        Err(Refusal::BreakerOpen { counted, window: policy.failover_window })
+        Err(Refusal::BreakerOpen {
+            counted,
+            window: policy.failover_window,
+        })
     }
 
     fn assign(&mut self, ip: &FloatingIpName, id: OperationId) -> HandlerResult {
@@ -231,7 +325,10 @@ impl State {
         }
         let (target, incarnation) = (operation.target, operation.target_incarnation);
         if operation.token.is_some() {
-            return Err(Refusal::WrongStep { operation: id, step: Step::Move });
+            return Err(Refusal::WrongStep {
+                operation: id,
+                step: Step::Move,
+            });
         }
         if operation.fence.is_none() {
             return Err(Refusal::NotFenced(id));
@@ -240,28 +337,63 @@ impl State {
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);
-        let token = Token { generation, epoch: entry.epoch };
-        let owner = Owner { node: target, incarnation, token, since: now, revoked: false };
+        let token = Token {
+            generation,
+            epoch: entry.epoch,
+        };
+        let owner = Owner {
+            node: target,
+            incarnation,
+            token,
+            since: now,
+            revoked: false,
+        };
         let before = entry.owner.replace(owner.clone());
-        assert!(before.is_none_or(|before| before.token < token), "tokens only grow");
+        assert!(
+            before.is_none_or(|before| before.token < token),
+            "tokens only grow"
+        );
         let detail = format!("{} has token {token}", self.name_in_journal(target));
         let operation = self.running(ip, id)?;
         operation.token = Some(token);
-        for (step, finished) in [(Step::Move, Some((now, StepResult::Done))), (Step::Observe, None)] {
-            let detail = if finished.is_some() { detail.clone() } else { String::new() };
-            operation.steps.push(StepRecord { step, started: now, finished, detail });
+        for (step, finished) in [
+            (Step::Move, Some((now, StepResult::Done))),
+            (Step::Observe, None),
+        ] {
+            let detail = if finished.is_some() {
+                detail.clone()
+            } else {
+                String::new()
+            };
+            operation.steps.push(StepRecord {
+                step,
+                started: now,
+                finished,
+                detail,
+            });
         }
         let events = vec![
-            Event::OwnerChanged { ip: ip.clone(), owner },
+            Event::OwnerChanged {
+                ip: ip.clone(),
+                owner,
+            },
             finished(ip, id, Step::Move, StepResult::Done, &detail),
-            Event::StepStarted { ip: ip.clone(), operation: id, step: Step::Observe },
+            Event::StepStarted {
+                ip: ip.clone(),
+                operation: id,
+                step: Step::Observe,
+            },
         ];
         Ok((Effect::Done, events))
     }
 
     /// The journal is replicated state, so older formats keep their text.
     fn name_in_journal(&self, node: NodeId) -> String {
-        if self.format >= Format::EXCLUSIONS { self.node_name(node) } else { format!("node {node}") }
+        if self.format >= Format::EXCLUSIONS {
+            self.node_name(node)
+        } else {
+            format!("node {node}")
+        }
     }
 
     fn retarget(
@@ -283,9 +415,18 @@ impl State {
         operation.target = target;
         operation.target_incarnation = incarnation;
         if operation.evidence.len() < EVIDENCE_MAX {
-            operation.evidence.push(format!("target is now {name}: {detail}"));
+            operation
+                .evidence
+                .push(format!("target is now {name}: {detail}"));
         }
-        Ok((Effect::Done, vec![Event::Retargeted { ip: ip.clone(), operation: id, target }]))
+        Ok((
+            Effect::Done,
+            vec![Event::Retargeted {
+                ip: ip.clone(),
+                operation: id,
+                target,
+            }],
+        ))
     }
 
     fn abort(&mut self, ip: &FloatingIpName, id: OperationId, detail: &str) -> HandlerResult {
@@ -309,14 +450,21 @@ impl State {
 
     fn end_operation(&mut self, ip: &FloatingIpName, outcome: Outcome) -> Vec<Event> {
         let now = self.wall;
-        let Some(mut operation) = self.floating_ips.get_mut(ip).and_then(|entry| entry.operation.take())
+        let Some(mut operation) = self
+            .floating_ips
+            .get_mut(ip)
+            .and_then(|entry| entry.operation.take())
         else {
             return Vec::new();
         };
         operation.ended = Some((now, outcome));
         let id = operation.id;
         self.remember_operation(operation);
-        vec![Event::OperationEnded { ip: ip.clone(), operation: id, outcome }]
+        vec![Event::OperationEnded {
+            ip: ip.clone(),
+            operation: id,
+            outcome,
+        }]
     }
 }
 
@@ -327,7 +475,13 @@ fn finished(
     result: StepResult,
     detail: &str,
 ) -> Event {
-    Event::StepFinished { ip: ip.clone(), operation, step, result, detail: detail.to_owned() }
+    Event::StepFinished {
+        ip: ip.clone(),
+        operation,
+        step,
+        result,
+        detail: detail.to_owned(),
+    }
 }
 
 impl Operation {
@@ -340,15 +494,35 @@ impl Operation {
             Step::Announce | Step::Verify => self.token.is_some(),
         };
         if !(in_order && allowed) {
-            return Err(Refusal::WrongStep { operation: self.id, step });
+            return Err(Refusal::WrongStep {
+                operation: self.id,
+                step,
+            });
         }
-        self.steps.push(StepRecord { step, started: now, finished: None, detail: String::new() });
+        self.steps.push(StepRecord {
+            step,
+            started: now,
+            finished: None,
+            detail: String::new(),
+        });
         Ok(())
     }
 
-    fn finish(&mut self, now: WallTime, step: Step, result: StepResult, detail: &str) -> Result<(), Refusal> {
-        let wrong = Refusal::WrongStep { operation: self.id, step };
-        let record = self.steps.last_mut().filter(|record| record.step == step && record.finished.is_none());
+    fn finish(
+        &mut self,
+        now: WallTime,
+        step: Step,
+        result: StepResult,
+        detail: &str,
+    ) -> Result<(), Refusal> {
+        let wrong = Refusal::WrongStep {
+            operation: self.id,
+            step,
+        };
+        let record = self
+            .steps
+            .last_mut()
+            .filter(|record| record.step == step && record.finished.is_none());
         let record = record.ok_or(wrong)?;
         record.finished = Some((now, result));
         detail.clone_into(&mut record.detail);

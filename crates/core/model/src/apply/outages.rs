@@ -12,24 +12,32 @@ impl State {
     pub(super) fn record_outages(&mut self, outages: &[Outage]) -> (Effect, Vec<Event>) {
         let mut events = Vec::new();
         for new in outages {
-            if self.spec.as_ref().is_none_or(|spec| spec.floating_ip(&new.ip).is_none()) {
+            if self
+                .spec
+                .as_ref()
+                .is_none_or(|spec| spec.floating_ip(&new.ip).is_none())
+            {
                 continue;
             }
             let entries = Arc::make_mut(&mut self.outages.entries);
             let last = entries.iter_mut().rfind(|known| known.ip == new.ip);
-            let recorded = match last.filter(|last| last.ended.is_none_or(|ended| new.began < ended)) {
-                Some(last) if new.ended <= last.ended => continue,
-                Some(last) => {
-                    last.ended = new.ended;
-                    last.clone()
-                }
-                None => {
-                    let cause = new.cause.chars().take(CAUSE_LENGTH_MAX).collect();
-                    let outage = Outage { cause, ..new.clone() };
-                    entries.push_back(outage.clone());
-                    outage
-                }
-            };
+            let recorded =
+                match last.filter(|last| last.ended.is_none_or(|ended| new.began < ended)) {
+                    Some(last) if new.ended <= last.ended => continue,
+                    Some(last) => {
+                        last.ended = new.ended;
+                        last.clone()
+                    }
+                    None => {
+                        let cause = new.cause.chars().take(CAUSE_LENGTH_MAX).collect();
+                        let outage = Outage {
+                            cause,
+                            ..new.clone()
+                        };
+                        entries.push_back(outage.clone());
+                        outage
+                    }
+                };
             events.push(Event::OutageRecorded(recorded));
         }
         if events.is_empty() {
@@ -40,9 +48,15 @@ impl State {
     }
 
     fn forget_old_outages(&mut self) {
-        let (entries, from) = (Arc::make_mut(&mut self.outages.entries), self.wall.minus(OUTAGES_WINDOW));
-        while let Some((ended, place)) =
-            entries.iter().enumerate().filter_map(|(place, outage)| Some((outage.ended?, place))).min()
+        let (entries, from) = (
+            Arc::make_mut(&mut self.outages.entries),
+            self.wall.minus(OUTAGES_WINDOW),
+        );
+        while let Some((ended, place)) = entries
+            .iter()
+            .enumerate()
+            .filter_map(|(place, outage)| Some((outage.ended?, place)))
+            .min()
             && (ended < from || entries.len() > OUTAGES_MAX)
         {
             entries.remove(place);

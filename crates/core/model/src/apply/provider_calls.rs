@@ -20,7 +20,13 @@ impl State {
                     return Ok((Effect::Unchanged, Vec::new()));
                 }
                 under_way.recalled = true;
-                Ok((Effect::Done, vec![Event::ProviderCallRecalled { ip: ip.clone(), call: *call }]))
+                Ok((
+                    Effect::Done,
+                    vec![Event::ProviderCallRecalled {
+                        ip: ip.clone(),
+                        call: *call,
+                    }],
+                ))
             }
             Command::EndProviderCall { ip, call, end } => {
                 let entry = self.provider_call_entry(ip)?;
@@ -29,18 +35,38 @@ impl State {
                     return Err(Refusal::ProviderCallNotRecalled(*call));
                 }
                 entry.call = None;
-                Ok((Effect::Done, vec![Event::ProviderCallEnded { ip: ip.clone(), call: *call, end: *end }]))
+                Ok((
+                    Effect::Done,
+                    vec![Event::ProviderCallEnded {
+                        ip: ip.clone(),
+                        call: *call,
+                        end: *end,
+                    }],
+                ))
             }
             _ => unreachable!("carry_out sends only the commands listed above"),
         }
     }
 
-    fn provider_call_entry(&mut self, ip: &FloatingIpName) -> Result<&mut FloatingIpState, Refusal> {
-        self.floating_ips.get_mut(ip).ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))
+    fn provider_call_entry(
+        &mut self,
+        ip: &FloatingIpName,
+    ) -> Result<&mut FloatingIpState, Refusal> {
+        self.floating_ips
+            .get_mut(ip)
+            .ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))
     }
 
     fn order_provider_call(&mut self, ip: &FloatingIpName, command: &Command) -> HandlerResult {
-        let Command::SendProviderCall { by, incarnation, token, to, timeout, .. } = command else {
+        let Command::SendProviderCall {
+            by,
+            incarnation,
+            token,
+            to,
+            timeout,
+            ..
+        } = command
+        else {
             unreachable!("called for SendProviderCall only");
         };
         let now = self.wall;
@@ -58,7 +84,10 @@ impl State {
         let owner = entry.owner.as_ref().map(|owner| (owner.token, owner.node));
         if owner != Some((*token, *to)) {
             let current = owner.map(|(token, _)| token);
-            return Err(Refusal::OwnerChanged { given: Some(*token), current });
+            return Err(Refusal::OwnerChanged {
+                given: Some(*token),
+                current,
+            });
         }
         entry.last_call = ProviderCallId(entry.last_call.0 + 1);
         let call = ProviderCall {
@@ -72,12 +101,25 @@ impl State {
             recalled: false,
         };
         entry.call = Some(call.clone());
-        Ok((Effect::Done, vec![Event::ProviderCallSent { ip: ip.clone(), call }]))
+        Ok((
+            Effect::Done,
+            vec![Event::ProviderCallSent {
+                ip: ip.clone(),
+                call,
+            }],
+        ))
     }
 }
 
-fn call_in_progress(entry: &mut FloatingIpState, id: ProviderCallId) -> Result<&mut ProviderCall, Refusal> {
-    entry.call.as_mut().filter(|call| call.id == id).ok_or(Refusal::NoSuchProviderCall(id))
+fn call_in_progress(
+    entry: &mut FloatingIpState,
+    id: ProviderCallId,
+) -> Result<&mut ProviderCall, Refusal> {
+    entry
+        .call
+        .as_mut()
+        .filter(|call| call.id == id)
+        .ok_or(Refusal::NoSuchProviderCall(id))
 }
 
 #[cfg(test)]
@@ -104,7 +146,11 @@ mod tests {
             state.format = Format::NEWEST;
             let ip: FloatingIpName = "public".parse().unwrap();
             let mut spec = samples::spec();
-            let named = spec.floating_ips.iter_mut().find(|named| named.name == ip).unwrap();
+            let named = spec
+                .floating_ips
+                .iter_mut()
+                .find(|named| named.name == ip)
+                .unwrap();
             named.provider = ProviderKind::Ovh;
             state.spec = Some(Arc::new(spec));
             Self { state, ip }
@@ -112,14 +158,23 @@ mod tests {
 
         fn apply(&mut self, command: Command) -> Result<Effect, Refusal> {
             let at = self.state.revision.0 + 1;
-            self.state.apply(at, &Proposal::by_controller(WallTime(0), command)).result
+            self.state
+                .apply(at, &Proposal::by_controller(WallTime(0), command))
+                .result
         }
 
         fn send(&mut self, token: Token, to: NodeId) -> Result<Effect, Refusal> {
             let by = *self.state.nodes.keys().next().unwrap();
             let incarnation = self.state.nodes[&by].incarnation;
             let (ip, timeout) = (self.ip.clone(), Duration::from_secs(10));
-            self.apply(Command::SendProviderCall { ip, by, incarnation, token, to, timeout })
+            self.apply(Command::SendProviderCall {
+                ip,
+                by,
+                incarnation,
+                token,
+                to,
+                timeout,
+            })
         }
 
         fn owner(&self) -> (Token, NodeId) {
@@ -128,7 +183,11 @@ mod tests {
         }
 
         fn end(&mut self, call: u64, end: ProviderCallOutcome) -> Result<Effect, Refusal> {
-            self.apply(Command::EndProviderCall { ip: self.ip.clone(), call: ProviderCallId(call), end })
+            self.apply(Command::EndProviderCall {
+                ip: self.ip.clone(),
+                call: ProviderCallId(call),
+                end,
+            })
         }
     }
 
@@ -137,15 +196,27 @@ mod tests {
         let mut cluster = Cluster::new();
         let (token, owner) = cluster.owner();
         let older = Token::new(token.generation.0, token.epoch.0 - 1);
-        assert!(matches!(cluster.send(older, owner), Err(Refusal::OwnerChanged { .. })));
-        assert!(matches!(cluster.send(token, NodeId(99)), Err(Refusal::OwnerChanged { .. })));
+        assert!(matches!(
+            cluster.send(older, owner),
+            Err(Refusal::OwnerChanged { .. })
+        ));
+        assert!(matches!(
+            cluster.send(token, NodeId(99)),
+            Err(Refusal::OwnerChanged { .. })
+        ));
         assert_eq!(cluster.send(token, owner), Ok(Effect::Done));
-        assert_eq!(cluster.send(token, owner), Err(Refusal::ProviderCallInProgress(ProviderCallId(1))));
+        assert_eq!(
+            cluster.send(token, owner),
+            Err(Refusal::ProviderCallInProgress(ProviderCallId(1)))
+        );
         assert_eq!(
             cluster.end(2, ProviderCallOutcome::Accepted),
             Err(Refusal::NoSuchProviderCall(ProviderCallId(2)))
         );
-        assert_eq!(cluster.end(1, ProviderCallOutcome::Accepted), Ok(Effect::Done));
+        assert_eq!(
+            cluster.end(1, ProviderCallOutcome::Accepted),
+            Ok(Effect::Done)
+        );
         assert_eq!(
             cluster.end(1, ProviderCallOutcome::Accepted),
             Err(Refusal::NoSuchProviderCall(ProviderCallId(1)))
@@ -167,10 +238,16 @@ mod tests {
             cluster.end(1, ProviderCallOutcome::WaitedOut),
             Err(Refusal::ProviderCallNotRecalled(ProviderCallId(1)))
         );
-        let recall = Command::RecallProviderCall { ip: cluster.ip.clone(), call: ProviderCallId(1) };
+        let recall = Command::RecallProviderCall {
+            ip: cluster.ip.clone(),
+            call: ProviderCallId(1),
+        };
         assert_eq!(cluster.apply(recall.clone()), Ok(Effect::Done));
         assert_eq!(cluster.apply(recall), Ok(Effect::Unchanged));
-        assert_eq!(cluster.end(1, ProviderCallOutcome::WaitedOut), Ok(Effect::Done));
+        assert_eq!(
+            cluster.end(1, ProviderCallOutcome::WaitedOut),
+            Ok(Effect::Done)
+        );
     }
 
     #[test]
@@ -178,9 +255,15 @@ mod tests {
         let mut cluster = Cluster::new();
         let (token, owner) = cluster.owner();
         cluster.state.format = Format::FIRST;
-        assert!(matches!(cluster.send(token, owner), Err(Refusal::FormatTooNew(_))));
+        assert!(matches!(
+            cluster.send(token, owner),
+            Err(Refusal::FormatTooNew(_))
+        ));
         cluster.state.format = Format::NEWEST;
         cluster.state.spec = Some(Arc::new(samples::spec()));
-        assert!(matches!(cluster.send(token, owner), Err(Refusal::UnknownFloatingIp(_))));
+        assert!(matches!(
+            cluster.send(token, owner),
+            Err(Refusal::UnknownFloatingIp(_))
+        ));
     }
 }

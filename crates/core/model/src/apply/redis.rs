@@ -11,15 +11,42 @@ use crate::state::State;
 use crate::time::WallTime;
 
 impl State {
-    pub(super) fn drive_redis(&mut self, now: WallTime, by: &str, command: &RedisCommand) -> HandlerResult {
+    pub(super) fn drive_redis(
+        &mut self,
+        now: WallTime,
+        by: &str,
+        command: &RedisCommand,
+    ) -> HandlerResult {
         match command {
-            RedisCommand::Begin { from, to, why } => self.begin_redis_switch(now, by, *from, *to, why),
+            RedisCommand::Begin { from, to, why } => {
+                self.begin_redis_switch(now, by, *from, *to, why)
+            }
             RedisCommand::Fence { token } => self.fence_redis(*token),
-            RedisCommand::Appoint { after, node, incarnation, mode, permit, loss } => {
+            RedisCommand::Appoint {
+                after,
+                node,
+                incarnation,
+                mode,
+                permit,
+                loss,
+            } => {
                 self.redis_after(*after)?;
-                let token = Token { generation: self.generation, epoch: Epoch(self.redis.epoch.0 + 1) };
+                let token = Token {
+                    generation: self.generation,
+                    epoch: Epoch(self.redis.epoch.0 + 1),
+                };
                 let (node, incarnation, mode, permit) = (*node, *incarnation, *mode, *permit);
-                self.appoint_redis(RedisPrimary { node, incarnation, token, since: now, mode, permit }, *loss)
+                self.appoint_redis(
+                    RedisPrimary {
+                        node,
+                        incarnation,
+                        token,
+                        since: now,
+                        mode,
+                        permit,
+                    },
+                    *loss,
+                )
             }
             RedisCommand::SetMode { token, mode } => {
                 self.redis_after(Some(*token))?;
@@ -30,12 +57,20 @@ impl State {
 
     fn redis_after(&self, given: Option<Token>) -> Result<(), Refusal> {
         let current = self.redis.token();
-        if given == current { Ok(()) } else { Err(Refusal::OwnerChanged { given, current }) }
+        if given == current {
+            Ok(())
+        } else {
+            Err(Refusal::OwnerChanged { given, current })
+        }
     }
 
     fn has_redis(&self, node: NodeId) -> Result<(), Refusal> {
         let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        if spec.redis_server(node).is_some() { Ok(()) } else { Err(Refusal::NoRedis(node)) }
+        if spec.redis_server(node).is_some() {
+            Ok(())
+        } else {
+            Err(Refusal::NoRedis(node))
+        }
     }
 
     fn begin_redis_switch(
@@ -51,14 +86,28 @@ impl State {
         if self.redis.primary.is_none() || self.redis.switch.is_some() {
             return Err(Refusal::RedisSwitching);
         }
-        let switch = RedisSwitch { to, why: why.to_owned(), by: by.to_owned(), since: now, fenced: false };
+        let switch = RedisSwitch {
+            to,
+            why: why.to_owned(),
+            by: by.to_owned(),
+            since: now,
+            fenced: false,
+        };
         self.redis.switch = Some(switch);
-        Ok((Effect::Done, vec![Event::RedisGivenUp { to, why: why.to_owned() }]))
+        Ok((
+            Effect::Done,
+            vec![Event::RedisGivenUp {
+                to,
+                why: why.to_owned(),
+            }],
+        ))
     }
 
     fn fence_redis(&mut self, token: Token) -> HandlerResult {
         self.redis_after(Some(token))?;
-        let Some(switch) = &mut self.redis.switch else { return Err(Refusal::RedisInUse) };
+        let Some(switch) = &mut self.redis.switch else {
+            return Err(Refusal::RedisInUse);
+        };
         if std::mem::replace(&mut switch.fenced, true) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
@@ -66,10 +115,22 @@ impl State {
     }
 
     fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> HandlerResult {
-        let RedisPrimary { node, token, mode, since, .. } = primary;
+        let RedisPrimary {
+            node,
+            token,
+            mode,
+            since,
+            ..
+        } = primary;
         self.has_redis(node)?;
         // Endpoints may still be using the previous primary.
-        if self.redis.primary.is_some() && self.redis.switch.as_ref().is_none_or(|switch| !switch.fenced) {
+        if self.redis.primary.is_some()
+            && self
+                .redis
+                .switch
+                .as_ref()
+                .is_none_or(|switch| !switch.fenced)
+        {
             return Err(Refusal::RedisInUse);
         }
         let redis = &mut self.redis;
@@ -90,11 +151,24 @@ impl State {
                 redis.moves.pop_front();
             }
         }
-        Ok((Effect::Done, vec![Event::RedisAppointed { node, token, mode, loss }]))
+        Ok((
+            Effect::Done,
+            vec![Event::RedisAppointed {
+                node,
+                token,
+                mode,
+                loss,
+            }],
+        ))
     }
 
     fn set_redis_mode(&mut self, mode: RedisMode) -> HandlerResult {
-        let Some(primary) = self.redis.primary.as_mut().filter(|_| self.redis.switch.is_none()) else {
+        let Some(primary) = self
+            .redis
+            .primary
+            .as_mut()
+            .filter(|_| self.redis.switch.is_none())
+        else {
             return Err(Refusal::RedisSwitching);
         };
         if primary.mode == mode {
@@ -109,7 +183,13 @@ impl State {
         let redis = &mut self.redis;
         if redis.primary.is_some() {
             let (why, by) = (why.to_owned(), "recovery".to_owned());
-            redis.switch = Some(RedisSwitch { to: None, why, by, since: self.wall, fenced: false });
+            redis.switch = Some(RedisSwitch {
+                to: None,
+                why,
+                by,
+                since: self.wall,
+                fenced: false,
+            });
         }
     }
 }

@@ -5,7 +5,8 @@ use crate::acme::HostNames;
 use crate::certificates::WITHDRAWN_MAX;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, FloatingIpName, NodeId, NodeName, OperationId, ProviderCallId, Revision, Token, UpstreamName,
+    DrillId, FloatingIpName, NodeId, NodeName, OperationId, ProviderCallId, Revision, Token,
+    UpstreamName,
 };
 use crate::operation::Step;
 use crate::request::StateObject;
@@ -32,7 +33,9 @@ pub enum Refusal {
         actual: Revision,
     },
     /// Another call, or another caller, used the request id at this revision.
-    #[error("this request id was used for another call, at revision {0}: give each change its own id")]
+    #[error(
+        "this request id was used for another call, at revision {0}: give each change its own id"
+    )]
     RequestIdReused(Revision),
     /// There is no specification yet.
     #[error("the cluster has no specification yet")]
@@ -83,7 +86,9 @@ pub enum Refusal {
         current: Option<Token>,
     },
     /// The number of automatic failovers has reached the policy's limit.
-    #[error("{counted} automatic failovers began within {window}, which is as many as the policy allows")]
+    #[error(
+        "{counted} automatic failovers began within {window}, which is as many as the policy allows"
+    )]
     BreakerOpen {
         /// Number of automatic failovers in the window.
         counted: usize,
@@ -132,7 +137,10 @@ pub enum Refusal {
     #[error("the specification is for another cluster")]
     OtherCluster,
     /// A point in time is too far ahead.
-    #[error("it would end more than {} from now: choose a shorter time", HumanDuration(AHEAD_MAX))]
+    #[error(
+        "it would end more than {} from now: choose a shorter time",
+        HumanDuration(AHEAD_MAX)
+    )]
     TooFarAhead,
     /// A drill is already running.
     #[error("drill {0} runs already: wait for its end, or abort it")]
@@ -162,7 +170,10 @@ pub enum Refusal {
     #[error(
         "operation {operation} is moving floating IP `{ip}`: wait for its end, or abort it, then apply again"
     )]
-    FloatingIpMoving { ip: FloatingIpName, operation: OperationId },
+    FloatingIpMoving {
+        ip: FloatingIpName,
+        operation: OperationId,
+    },
     /// The specification leaves out a node that is a member.
     #[error(
         "the specification leaves out node {0}, which is a member: add it to the file, or take the node out for good \
@@ -184,10 +195,14 @@ pub enum Refusal {
     #[error("a switch of the primary Redis is already in progress")]
     RedisSwitching,
     /// The specification leaves out the server that is primary.
-    #[error("node {0} has the primary Redis: move it first (`twinsite redis switch`), then apply again")]
+    #[error(
+        "node {0} has the primary Redis: move it first (`twinsite redis switch`), then apply again"
+    )]
     RedisPrimaryMissing(NodeId),
     /// The specification orders no certificate for these host names.
-    #[error("[acme] orders no certificate for `{0}`: `twinsite certificate list` shows the host names")]
+    #[error(
+        "[acme] orders no certificate for `{0}`: `twinsite certificate list` shows the host names"
+    )]
     UnknownCertificate(HostNames),
     /// The node does not order the certificates.
     #[error("node {0} is not the issuer of certificates")]
@@ -215,7 +230,10 @@ impl Refusal {
             | Self::VoteKept(node)
             | Self::NoRedis(node)
             | Self::RedisPrimaryMissing(node)
-            | Self::NotIssuer(node) => self.to_string().replacen(&format!("node {node}"), &name(*node), 1),
+            | Self::NotIssuer(node) => {
+                self.to_string()
+                    .replacen(&format!("node {node}"), &name(*node), 1)
+            }
             _ => self.to_string(),
         }
     }

@@ -21,7 +21,9 @@ impl State {
 
     /// Returns the revision at which the same call was applied. Fails if another call used the id.
     pub fn earlier_call(&self, id: &RequestId) -> Result<Option<Revision>, Refusal> {
-        let Some((known, revision)) = self.request_record(id) else { return Ok(None) };
+        let Some((known, revision)) = self.request_record(id) else {
+            return Ok(None);
+        };
         match known.digest.zip(id.digest) {
             Some((known, given)) if known != given => Err(Refusal::RequestIdReused(*revision)),
             _ => Ok(Some(*revision)),
@@ -29,36 +31,61 @@ impl State {
     }
 
     fn request_record(&self, id: &RequestId) -> Option<&(RequestId, Revision)> {
-        self.requests.iter().find(|(known, _)| known.as_str() == id.as_str())
+        self.requests
+            .iter()
+            .find(|(known, _)| known.as_str() == id.as_str())
     }
 
     /// Returns the revision at which an object last changed; 0 for an object that does not exist.
     pub fn revision_of(&self, object: &StateObject) -> Revision {
         match object {
             StateObject::Spec => self.spec_revision,
-            other => self.object_revisions.get(other).copied().unwrap_or(Revision(0)),
+            other => self
+                .object_revisions
+                .get(other)
+                .copied()
+                .unwrap_or(Revision(0)),
         }
     }
 
     /// Checks the request id, the required format and the expected revisions. `None` admits the command.
     pub(super) fn admit(&self, proposal: &Proposal) -> Option<HandlerResult> {
-        if let Some(earlier) = proposal.request.as_ref().and_then(|id| self.earlier_call(id).transpose()) {
+        if let Some(earlier) = proposal
+            .request
+            .as_ref()
+            .and_then(|id| self.earlier_call(id).transpose())
+        {
             return Some(earlier.map(|revision| (Effect::Repeated(revision), Vec::new())));
         }
         let required = proposal.required_format();
         // The first specification is exempt, because the format can only be raised once the members are known.
         let first = self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
-        let raises = matches!(proposal.command, Command::RaiseFormat { format } if format == required);
+        let raises =
+            matches!(proposal.command, Command::RaiseFormat { format } if format == required);
         if required > self.format && !first && !raises {
             return Some(Err(Refusal::FormatTooNew(required)));
         }
-        if let Some(expected) = proposal.expected_revision.filter(|expected| *expected != self.revision) {
-            return Some(Err(Refusal::RevisionMismatch { expected, actual: self.revision }));
+        if let Some(expected) = proposal
+            .expected_revision
+            .filter(|expected| *expected != self.revision)
+        {
+            return Some(Err(Refusal::RevisionMismatch {
+                expected,
+                actual: self.revision,
+            }));
         }
-        proposal.preconditions.iter().find_map(|Precondition { object, revision }| {
-            let (object, expected, actual) = (object.clone(), *revision, self.revision_of(object));
-            (expected != actual).then_some(Err(Refusal::ObjectChanged { object, expected, actual }))
-        })
+        proposal
+            .preconditions
+            .iter()
+            .find_map(|Precondition { object, revision }| {
+                let (object, expected, actual) =
+                    (object.clone(), *revision, self.revision_of(object));
+                (expected != actual).then_some(Err(Refusal::ObjectChanged {
+                    object,
+                    expected,
+                    actual,
+                }))
+            })
     }
 
     pub(super) fn remember_request(&mut self, request: RequestId) {
@@ -71,22 +98,31 @@ impl State {
     }
 
     /// Sets the revision of each object that the last command changed. `former` is the specification before it.
-    pub(super) fn record_object_revisions(&mut self, former: Option<&Arc<ClusterSpec>>, events: &[Event]) {
-        let Some(spec) = self.spec.clone().filter(|_| self.format >= Format::API) else { return };
+    pub(super) fn record_object_revisions(
+        &mut self,
+        former: Option<&Arc<ClusterSpec>>,
+        events: &[Event],
+    ) {
+        let Some(spec) = self.spec.clone().filter(|_| self.format >= Format::API) else {
+            return;
+        };
         // The first command of the format gives every object a revision.
         let former = former.filter(|_| !self.object_revisions.is_empty());
         if !former.is_some_and(|former| Arc::ptr_eq(former, &spec)) {
-            self.object_revisions = self.revisions_after_spec_change(former.map(Arc::as_ref), &spec);
+            self.object_revisions =
+                self.revisions_after_spec_change(former.map(Arc::as_ref), &spec);
         }
         for event in events {
             let object = match event {
-                Event::VerdictChanged { upstream, .. } | Event::AnnouncedChanged { upstream, .. } => {
+                Event::VerdictChanged { upstream, .. }
+                | Event::AnnouncedChanged { upstream, .. } => {
                     Some(StateObject::Upstream(upstream.clone()))
                 }
                 Event::OutageRecorded(_) => None,
                 other => other.floating_ip().cloned().map(StateObject::FloatingIp),
             };
-            if let Some(revision) = object.and_then(|object| self.object_revisions.get_mut(&object)) {
+            if let Some(revision) = object.and_then(|object| self.object_revisions.get_mut(&object))
+            {
                 *revision = self.revision;
             }
         }
@@ -98,7 +134,11 @@ impl State {
         spec: &ClusterSpec,
     ) -> SharedMap<StateObject, Revision> {
         let entry = |object: StateObject, is_unchanged: bool| {
-            let revision = if is_unchanged { self.revision_of(&object) } else { self.revision };
+            let revision = if is_unchanged {
+                self.revision_of(&object)
+            } else {
+                self.revision
+            };
             (object, revision)
         };
         let known: BTreeMap<_, _> = former
@@ -107,7 +147,10 @@ impl State {
             .map(|upstream| (&upstream.name, upstream))
             .collect();
         let upstreams = spec.upstreams.iter().map(|upstream| {
-            entry(StateObject::Upstream(upstream.name.clone()), known.get(&upstream.name) == Some(&upstream))
+            entry(
+                StateObject::Upstream(upstream.name.clone()),
+                known.get(&upstream.name) == Some(&upstream),
+            )
         });
         let ips = spec.floating_ips.iter().map(|ip| {
             let known = former.and_then(|spec| spec.floating_ip(&ip.name));

@@ -15,7 +15,11 @@ impl State {
     fn admit_session_token(&self, given: Token) -> Result<(), Refusal> {
         let seen = self.session_token();
         let forgets = DisabledRules::for_thread().has(DisabledRule::ForgetTokenCheck);
-        if given < seen && !forgets { Err(Refusal::StaleToken { given, seen }) } else { Ok(()) }
+        if given < seen && !forgets {
+            Err(Refusal::StaleToken { given, seen })
+        } else {
+            Ok(())
+        }
     }
 
     /// Records the session token after an accepted write. It uses the state's own token, because a wrong,
@@ -41,14 +45,27 @@ impl State {
         {
             return Ok((Effect::Placed(known.clone()), Vec::new()));
         }
-        if !self.sessions.pins.contains_key(&room) && self.sessions.pins.len() >= EMBEDDED_PINS_MAX {
+        if !self.sessions.pins.contains_key(&room) && self.sessions.pins.len() >= EMBEDDED_PINS_MAX
+        {
             return Err(Refusal::SessionsFull);
         }
         self.keep_session_token();
         let placed = (self.format >= Format::PLACES).then_some(revision);
-        let pin = Pin { upstream: upstream.clone(), token, touched: self.wall, placed };
+        let pin = Pin {
+            upstream: upstream.clone(),
+            token,
+            touched: self.wall,
+            placed,
+        };
         self.sessions.pins.insert(room, pin.clone());
-        Ok((Effect::Placed(pin), vec![Event::RoomPinned { room, upstream: upstream.clone(), token }]))
+        Ok((
+            Effect::Placed(pin),
+            vec![Event::RoomPinned {
+                room,
+                upstream: upstream.clone(),
+                token,
+            }],
+        ))
     }
 
     pub(super) fn touch_rooms(&mut self, rooms: &[RoomKey], token: Token) -> HandlerResult {

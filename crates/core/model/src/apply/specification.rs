@@ -23,10 +23,17 @@ impl State {
         spec: &Arc<ClusterSpec>,
         by: &str,
     ) -> HandlerResult {
-        if self.cluster().is_some_and(|cluster| *cluster != spec.cluster) {
+        if self
+            .cluster()
+            .is_some_and(|cluster| *cluster != spec.cluster)
+        {
             return Err(Refusal::OtherCluster);
         }
-        if let Some(retired) = spec.nodes.iter().find(|node| self.retired_nodes.contains(&node.id)) {
+        if let Some(retired) = spec
+            .nodes
+            .iter()
+            .find(|node| self.retired_nodes.contains(&node.id))
+        {
             return Err(Refusal::RetiredNode(retired.id));
         }
         if self.wanted_spec() == Some(spec) {
@@ -61,7 +68,13 @@ impl State {
 
     /// Adds the current specification to the history, for rollbacks.
     fn remember_spec(&mut self, replaced_by: &str) {
-        let Some(spec) = self.wanted_spec().cloned().filter(|_| self.format >= Format::EDGE) else { return };
+        let Some(spec) = self
+            .wanted_spec()
+            .cloned()
+            .filter(|_| self.format >= Format::EDGE)
+        else {
+            return;
+        };
         let (revision, until) = (self.spec_revision, self.wall);
         self.earlier_specs.push_back(EarlierSpec {
             revision,
@@ -75,16 +88,25 @@ impl State {
         while self.earlier_specs.len() > EARLIER_SPECS_MAX
             || (sum > EARLIER_SPECS_BYTES_MAX && self.earlier_specs.len() > kept_min)
         {
-            let Some(oldest) = self.earlier_specs.pop_front() else { return };
+            let Some(oldest) = self.earlier_specs.pop_front() else {
+                return;
+            };
             sum -= bytes(&oldest);
         }
     }
 
-    pub(super) fn rotate_ticket_key(&mut self, now: WallTime, secret: &TicketSecret) -> (Effect, Vec<Event>) {
+    pub(super) fn rotate_ticket_key(
+        &mut self,
+        now: WallTime,
+        secret: &TicketSecret,
+    ) -> (Effect, Vec<Event>) {
         if !ticket_keys::is_due(&self.ticket_keys, now) {
             return (Effect::Unchanged, Vec::new());
         }
-        self.ticket_keys.push_back(TicketKey { secret: secret.clone(), since: now });
+        self.ticket_keys.push_back(TicketKey {
+            secret: secret.clone(),
+            since: now,
+        });
         while self.ticket_keys.len() > ticket_keys::KEYS_MAX {
             self.ticket_keys.pop_front();
         }
@@ -100,7 +122,9 @@ impl State {
 
     /// Puts more of a pending specification in force, once a fence allows it.
     pub(super) fn settle_spec(&mut self, revision: Revision) {
-        let Some(wanted) = self.pending_spec.clone() else { return };
+        let Some(wanted) = self.pending_spec.clone() else {
+            return;
+        };
         let addresses = self.addresses_in_force(&wanted);
         // The specification in force differs from the pending one only in its floating IPs.
         if addresses.as_ref() == self.spec_as_written().map(|spec| &spec.floating_ips) {
@@ -111,9 +135,15 @@ impl State {
     }
 
     /// Installs a specification. With other floating IPs than its own, it stays pending.
-    fn install_with_addresses(&mut self, wanted: Arc<ClusterSpec>, addresses: Option<Vec<FloatingIpSpec>>) {
-        let in_force =
-            addresses.map(|floating_ips| ClusterSpec { floating_ips, ..ClusterSpec::clone(&wanted) });
+    fn install_with_addresses(
+        &mut self,
+        wanted: Arc<ClusterSpec>,
+        addresses: Option<Vec<FloatingIpSpec>>,
+    ) {
+        let in_force = addresses.map(|floating_ips| ClusterSpec {
+            floating_ips,
+            ..ClusterSpec::clone(&wanted)
+        });
         self.pending_spec = in_force.is_some().then(|| Arc::clone(&wanted));
         self.install_spec(in_force.map_or(wanted, Arc::new));
     }
@@ -124,20 +154,31 @@ impl State {
     /// while it may be held under another name, because its own entry has no owner and would be assigned
     /// immediately.
     fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
-        let known = self.spec.as_ref().filter(|_| self.format >= Format::AVAILABILITY)?;
-        let held: Vec<_> =
-            self.floating_ips.iter().filter(|(_, ip)| ip.may_be_held()).map(|(name, _)| name).collect();
+        let known = self
+            .spec
+            .as_ref()
+            .filter(|_| self.format >= Format::AVAILABILITY)?;
+        let held: Vec<_> = self
+            .floating_ips
+            .iter()
+            .filter(|(_, ip)| ip.may_be_held())
+            .map(|(name, _)| name)
+            .collect();
         let kept: Vec<_> = held
             .iter()
             .filter_map(|name| known.floating_ip(name))
             .filter(|old| {
-                wanted.floating_ip(&old.name).is_none_or(|new| !same_address_and_provider(old, new))
+                wanted
+                    .floating_ip(&old.name)
+                    .is_none_or(|new| !same_address_and_provider(old, new))
             })
             .collect();
         // Removed under an earlier format and not fenced yet, so its address is not recorded.
         let unnamed = held.iter().any(|name| known.floating_ip(name).is_none());
         let waits = |ip: &&FloatingIpSpec| {
-            let comes = known.floating_ip(&ip.name).is_none_or(|old| !same_address_and_provider(old, ip));
+            let comes = known
+                .floating_ip(&ip.name)
+                .is_none_or(|old| !same_address_and_provider(old, ip));
             comes && (unnamed || kept.iter().any(|old| old.address == ip.address))
         };
         let mut addresses: Vec<_> = wanted
@@ -148,13 +189,18 @@ impl State {
                 None => (!waits(&ip)).then(|| ip.clone()),
             })
             .collect();
-        let left_out = kept.into_iter().filter(|old| wanted.floating_ip(&old.name).is_none());
+        let left_out = kept
+            .into_iter()
+            .filter(|old| wanted.floating_ip(&old.name).is_none());
         addresses.extend(left_out.cloned());
         (addresses != wanted.floating_ips).then_some(addresses)
     }
 
     pub(super) fn forget_longer_leases(&mut self, spec_changed: Revision) -> (Effect, Vec<Event>) {
-        let spec = self.spec.as_ref().filter(|_| self.spec_changed() == spec_changed);
+        let spec = self
+            .spec
+            .as_ref()
+            .filter(|_| self.spec_changed() == spec_changed);
         match spec.map(|spec| LeaseBound::of(&spec.timing())) {
             Some(bound) if bound != self.lease_bound() => {
                 self.longest = bound;
@@ -166,8 +212,11 @@ impl State {
 
     /// Makes every node a candidate again for every address.
     pub(super) fn forget_failed_owners(&mut self) {
-        for (name, _) in
-            self.floating_ips.clone().iter().filter(|(_, ip)| ip.failed_owners != FailedOwners::default())
+        for (name, _) in self
+            .floating_ips
+            .clone()
+            .iter()
+            .filter(|(_, ip)| ip.failed_owners != FailedOwners::default())
         {
             self.floating_ips[name].failed_owners = FailedOwners::default();
         }
@@ -191,15 +240,21 @@ impl State {
         retain(&mut self.drains, |name, _| upstreams.contains(name));
         retain(&mut self.announced, |name, _| upstreams.contains(name));
         self.nodes.retain(|id, _| spec.node(*id).is_some());
-        self.lost_incarnations.retain(|id, _| spec.node(*id).is_some());
-        retain(&mut self.sessions.pins, |_, pin| upstreams.contains(&pin.upstream));
+        self.lost_incarnations
+            .retain(|id, _| spec.node(*id).is_some());
+        retain(&mut self.sessions.pins, |_, pin| {
+            upstreams.contains(&pin.upstream)
+        });
         for ip in &spec.floating_ips {
             // Entries are never deleted, so that a name keeps its epoch if it is removed and added again.
             self.floating_ips.entry(ip.name.clone()).or_default();
         }
         if spec.redis.servers.is_empty() {
             // The epoch survives the removal, as it does for floating IPs.
-            self.redis = RedisState { epoch: self.redis.epoch, ..RedisState::default() };
+            self.redis = RedisState {
+                epoch: self.redis.epoch,
+                ..RedisState::default()
+            };
         }
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
@@ -209,16 +264,26 @@ impl State {
     /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After a rename
     /// or a change of address, the new entry would have no owner and be assigned while the old owner still
     /// answers. So a held address cannot change, and no address is added while a held one is being removed.
-    fn floating_ips_may_change(&self, known: &ClusterSpec, new: &ClusterSpec) -> Result<(), Refusal> {
-        let same =
-            |ip: &FloatingIpSpec| known.floating_ip(&ip.name).is_some_and(|known| same_address(known, ip));
+    fn floating_ips_may_change(
+        &self,
+        known: &ClusterSpec,
+        new: &ClusterSpec,
+    ) -> Result<(), Refusal> {
+        let same = |ip: &FloatingIpSpec| {
+            known
+                .floating_ip(&ip.name)
+                .is_some_and(|known| same_address(known, ip))
+        };
         let coming: Vec<_> = new.floating_ips.iter().filter(|ip| !same(ip)).collect();
         for (name, entry) in &self.floating_ips {
             let leaves = new.floating_ip(name).is_none();
             let changes = coming.iter().any(|ip| ip.name == *name);
             let is_new = leaves && known.floating_ip(name).is_some();
             if let Some(running) = entry.operation.as_ref().filter(|_| is_new || changes) {
-                return Err(Refusal::FloatingIpMoving { ip: name.clone(), operation: running.id });
+                return Err(Refusal::FloatingIpMoving {
+                    ip: name.clone(),
+                    operation: running.id,
+                });
             }
             if self.may_be_held(name) && (changes || (leaves && !coming.is_empty())) {
                 return Err(Refusal::FloatingIpHeld(name.clone()));
@@ -229,7 +294,9 @@ impl State {
 
     /// Whether a node may answer for this address, in or out of the specification.
     fn may_be_held(&self, name: &FloatingIpName) -> bool {
-        self.floating_ips.get(name).is_some_and(|entry| entry.owner.is_some() || entry.operation.is_some())
+        self.floating_ips
+            .get(name)
+            .is_some_and(|entry| entry.owner.is_some() || entry.operation.is_some())
     }
 
     pub(super) fn put_node(&mut self, revision: Revision, node: &NodeSpec) -> HandlerResult {
@@ -245,7 +312,9 @@ impl State {
             None => spec.nodes.push(node.clone()),
         }
         keeps_its_vote(&known, node)?;
-        if self.format < Format::SCALE && spec.nodes.len() > known.nodes.len().max(NODES_BEFORE_SCALE) {
+        if self.format < Format::SCALE
+            && spec.nodes.len() > known.nodes.len().max(NODES_BEFORE_SCALE)
+        {
             return Err(Refusal::FormatTooNew(Format::SCALE));
         }
         usable(&known, &spec)?;
@@ -255,7 +324,12 @@ impl State {
 
     /// Removes a node permanently. `by_node` marks the automatic cleanup after a forced recovery, which skips
     /// validation because those nodes are lost in any case.
-    pub(super) fn retire_node(&mut self, revision: Revision, node: NodeId, by_node: bool) -> HandlerResult {
+    pub(super) fn retire_node(
+        &mut self,
+        revision: Revision,
+        node: NodeId,
+        by_node: bool,
+    ) -> HandlerResult {
         if self.retired_nodes.contains(&node) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
@@ -290,11 +364,19 @@ fn same_address(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
 /// Rejects the demotion of a voter, because the consensus layer removes votes only from departing members.
 fn keeps_its_vote(known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
     let votes = known.node(node.id).is_some_and(|known| known.kind.votes());
-    if votes && !node.kind.votes() { Err(Refusal::VoteKept(node.id)) } else { Ok(()) }
+    if votes && !node.kind.votes() {
+        Err(Refusal::VoteKept(node.id))
+    } else {
+        Ok(())
+    }
 }
 
 /// Rejects a change that introduces validation errors. Existing violations of rules that were added later do not count.
 fn usable(known: &ClusterSpec, new: &ClusterSpec) -> Result<(), Refusal> {
     let introduced = validate::introduced(known, new);
-    if introduced.is_empty() { Ok(()) } else { Err(Refusal::SpecInvalid(introduced)) }
+    if introduced.is_empty() {
+        Ok(())
+    } else {
+        Err(Refusal::SpecInvalid(introduced))
+    }
 }

@@ -40,8 +40,14 @@ struct Cluster {
 impl Cluster {
     /// Returns a cluster with the sample specification, in which node N has incarnation 10·N.
     fn new() -> Self {
-        let mut cluster = Self { state: State::default(), index: 0, wall: 1_000 };
-        cluster.done(Command::ApplySpec { spec: Arc::new(samples::spec()) });
+        let mut cluster = Self {
+            state: State::default(),
+            index: 0,
+            wall: 1_000,
+        };
+        cluster.done(Command::ApplySpec {
+            spec: Arc::new(samples::spec()),
+        });
         for node in 1..=5 {
             cluster.done(record_incarnation(node, node * 10));
         }
@@ -75,7 +81,13 @@ impl Cluster {
         let applied = self.propose(command);
         assert_eq!(applied.result, Ok(Effect::Unchanged));
         assert_eq!(applied.events, []);
-        assert_eq!(self.state, State { wall: self.state.wall, ..before });
+        assert_eq!(
+            self.state,
+            State {
+                wall: self.state.wall,
+                ..before
+            }
+        );
     }
 
     /// Expects the command to be rejected without side effects.
@@ -84,8 +96,17 @@ impl Cluster {
         let before = self.state.clone();
         let applied = self.propose(command);
         assert_eq!(applied.result.as_ref(), Err(refusal));
-        assert_eq!((applied.events.len(), applied.revision), (0, before.revision));
-        assert_eq!(self.state, State { wall: self.state.wall, ..before });
+        assert_eq!(
+            (applied.events.len(), applied.revision),
+            (0, before.revision)
+        );
+        assert_eq!(
+            self.state,
+            State {
+                wall: self.state.wall,
+                ..before
+            }
+        );
     }
 
     fn owner(&self) -> Option<Owner> {
@@ -113,7 +134,10 @@ impl Cluster {
             self.done(start(operation, Step::Fence));
         }
         self.done(fence(operation));
-        self.done(Command::Assign { ip: ip(), operation });
+        self.done(Command::Assign {
+            ip: ip(),
+            operation,
+        });
         self.done(finish(operation, Step::Observe));
         self.done(start(operation, Step::Announce));
         self.done(finish(operation, Step::Announce));
@@ -152,30 +176,62 @@ fn begin(kind: OperationKind, from: Option<Token>, target: u64) -> Command {
 }
 
 fn start(operation: OperationId, step: Step) -> Command {
-    Command::StartStep { ip: ip(), operation, step }
+    Command::StartStep {
+        ip: ip(),
+        operation,
+        step,
+    }
 }
 
 fn finish(operation: OperationId, step: Step) -> Command {
-    Command::FinishStep { ip: ip(), operation, step, result: StepResult::Done, detail: String::new() }
+    Command::FinishStep {
+        ip: ip(),
+        operation,
+        step,
+        result: StepResult::Done,
+        detail: String::new(),
+    }
 }
 
 fn fence(operation: OperationId) -> Command {
-    Command::CompleteFence { ip: ip(), operation, fence: Fence::Released, detail: String::new() }
+    Command::CompleteFence {
+        ip: ip(),
+        operation,
+        fence: Fence::Released,
+        detail: String::new(),
+    }
 }
 
 fn assign(operation: OperationId) -> Command {
-    Command::Assign { ip: ip(), operation }
+    Command::Assign {
+        ip: ip(),
+        operation,
+    }
 }
 
 fn close(operation: OperationId) -> Command {
-    Command::CloseOperation { ip: ip(), operation, outcome: Outcome::Verified }
+    Command::CloseOperation {
+        ip: ip(),
+        operation,
+        outcome: Outcome::Verified,
+    }
 }
 
 fn abort(operation: OperationId) -> Command {
-    Command::AbortOperation { ip: ip(), operation, detail: "no longer wanted".to_owned() }
+    Command::AbortOperation {
+        ip: ip(),
+        operation,
+        detail: "no longer wanted".to_owned(),
+    }
 }
 
 fn verdict(upstream: &str, health: Verdict) -> Command {
     let upstream = samples::upstream(upstream);
-    Command::SetVerdicts { verdicts: vec![NewVerdict { upstream, health, evidence: Vec::new() }] }
+    Command::SetVerdicts {
+        verdicts: vec![NewVerdict {
+            upstream,
+            health,
+            evidence: Vec::new(),
+        }],
+    }
 }

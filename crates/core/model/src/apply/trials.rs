@@ -27,14 +27,24 @@ impl State {
         if duration > AHEAD_MAX {
             return Err(Refusal::TooFarAhead);
         }
-        if !self.wanted_spec().ok_or(Refusal::NoSpec)?.has_members_of(spec) {
+        if !self
+            .wanted_spec()
+            .ok_or(Refusal::NoSpec)?
+            .has_members_of(spec)
+        {
             return Err(Refusal::TrialChangesMembers);
         }
         let (effect, mut events) = self.apply_spec(revision, spec, by)?;
         if effect == Effect::Done {
             events.extend(self.supersede_trial());
             let (by, until) = (by.to_owned(), self.wall.plus(duration));
-            let trial = Trial { revision, by, until, outcome: None, failure: String::new() };
+            let trial = Trial {
+                revision,
+                by,
+                until,
+                outcome: None,
+                failure: String::new(),
+            };
             events.push(Event::TrialChanged(self.trial.insert(trial).clone()));
         }
         Ok((effect, events))
@@ -47,17 +57,25 @@ impl State {
         id: Revision,
         failure: Option<&str>,
     ) -> (Effect, Vec<Event>) {
-        let Some(mut trial) = self.running_trial().filter(|trial| trial.revision == id).cloned() else {
+        let Some(mut trial) = self
+            .running_trial()
+            .filter(|trial| trial.revision == id)
+            .cloned()
+        else {
             return (Effect::Unchanged, Vec::new());
         };
         let (mut outcome, mut events) = (TrialOutcome::Kept, Vec::new());
         if let Some(failure) = failure {
             trial.failure = failure.chars().take(CAUSE_LENGTH_MAX).collect();
-            let former = self.earlier_specs.back().map(|earlier| Arc::clone(&earlier.spec));
-            (outcome, events) = match former.map(|former| self.apply_spec(revision, &former, TRIAL_AUTHOR)) {
-                Some(Ok((_, events))) => (TrialOutcome::Undone, events),
-                Some(Err(_)) | None => (TrialOutcome::Failed, Vec::new()),
-            };
+            let former = self
+                .earlier_specs
+                .back()
+                .map(|earlier| Arc::clone(&earlier.spec));
+            (outcome, events) =
+                match former.map(|former| self.apply_spec(revision, &former, TRIAL_AUTHOR)) {
+                    Some(Ok((_, events))) => (TrialOutcome::Undone, events),
+                    Some(Err(_)) | None => (TrialOutcome::Failed, Vec::new()),
+                };
         }
         trial.outcome = Some(outcome);
         events.push(Event::TrialChanged(self.trial.insert(trial).clone()));

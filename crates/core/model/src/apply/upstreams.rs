@@ -20,10 +20,17 @@ impl State {
         addresses: &BTreeSet<IpAddr>,
     ) -> HandlerResult {
         let written = self.spec_as_written().cloned().ok_or(Refusal::NoSpec)?;
-        if !written.upstream(upstream).is_some_and(|upstream| upstream.dynamic) {
+        if !written
+            .upstream(upstream)
+            .is_some_and(|upstream| upstream.dynamic)
+        {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
-        let addresses: BTreeSet<_> = addresses.iter().copied().take(DYNAMIC_ADDRESSES_MAX).collect();
+        let addresses: BTreeSet<_> = addresses
+            .iter()
+            .copied()
+            .take(DYNAMIC_ADDRESSES_MAX)
+            .collect();
         // The last addresses stay while a name has none. Their verdicts show whether they still serve.
         if addresses.is_empty() || self.resolved.get(upstream) == Some(&addresses) {
             return Ok((Effect::Unchanged, Vec::new()));
@@ -46,27 +53,52 @@ impl State {
                 continue; // removed by a specification that overtook the verdict
             }
             let from = self.verdict(&new.upstream);
-            let health = if new.health == Verdict::Draining { Verdict::Healthy } else { new.health };
+            let health = if new.health == Verdict::Draining {
+                Verdict::Healthy
+            } else {
+                new.health
+            };
             let evidence: Vec<_> = new.evidence.iter().take(EVIDENCE_MAX).cloned().collect();
-            let known = self.verdicts.get(&new.upstream).map_or(Verdict::Unknown, |record| record.health);
+            let known = self
+                .verdicts
+                .get(&new.upstream)
+                .map_or(Verdict::Unknown, |record| record.health);
             if known == health {
                 continue;
             }
-            let record = VerdictRecord { health, since: now, evidence: evidence.clone() };
+            let record = VerdictRecord {
+                health,
+                since: now,
+                evidence: evidence.clone(),
+            };
             self.verdicts.insert(new.upstream.clone(), record);
             let to = self.verdict(&new.upstream);
-            events.push(Event::VerdictChanged { upstream: new.upstream.clone(), from, to, evidence });
+            events.push(Event::VerdictChanged {
+                upstream: new.upstream.clone(),
+                from,
+                to,
+                evidence,
+            });
         }
-        Ok(if events.is_empty() { (Effect::Unchanged, events) } else { (Effect::Done, events) })
+        Ok(if events.is_empty() {
+            (Effect::Unchanged, events)
+        } else {
+            (Effect::Done, events)
+        })
     }
 
-    pub(super) fn set_drain(&mut self, upstream: &UpstreamName, drain: Option<Drain>) -> HandlerResult {
+    pub(super) fn set_drain(
+        &mut self,
+        upstream: &UpstreamName,
+        drain: Option<Drain>,
+    ) -> HandlerResult {
         if !self.upstream_names()?.contains(upstream) {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
         let deadline = |drain: &Drain| drain.deadline;
         let known = self.drains.get(upstream);
-        if known.is_some() == drain.is_some() && known.map(deadline) == drain.as_ref().map(deadline) {
+        if known.is_some() == drain.is_some() && known.map(deadline) == drain.as_ref().map(deadline)
+        {
             return Ok((Effect::Unchanged, Vec::new()));
         }
         let from = self.verdict(upstream);
@@ -79,7 +111,15 @@ impl State {
             None => self.drains.remove(upstream),
         };
         let to = self.verdict(upstream);
-        Ok((Effect::Done, vec![Event::VerdictChanged { upstream: upstream.clone(), from, to, evidence }]))
+        Ok((
+            Effect::Done,
+            vec![Event::VerdictChanged {
+                upstream: upstream.clone(),
+                from,
+                to,
+                evidence,
+            }],
+        ))
     }
 
     pub(super) fn record_announced(
@@ -88,18 +128,27 @@ impl State {
         by: NodeId,
         announced: &[(UpstreamName, IpAddr, Token)],
     ) -> (Effect, Vec<Event>) {
-        let Ok(named) = self.upstream_names() else { return (Effect::Unchanged, Vec::new()) };
+        let Ok(named) = self.upstream_names() else {
+            return (Effect::Unchanged, Vec::new());
+        };
         let mut events = Vec::new();
         for (upstream, address, token) in announced {
             let known = self.announced.get(upstream);
-            let same = known.is_some_and(|record| record.address == *address && record.token == *token);
+            let same =
+                known.is_some_and(|record| record.address == *address && record.token == *token);
             if same || !named.contains(upstream) {
                 continue;
             }
             // Keeps the start time while the address stays the same, even if the token changes.
-            let since = known.filter(|known| known.address == *address && self.format >= Format::TWO_SITES);
+            let since =
+                known.filter(|known| known.address == *address && self.format >= Format::TWO_SITES);
             let since = since.map_or(now, |known| known.since);
-            let record = AnnouncedRecord { address: *address, token: *token, since, by };
+            let record = AnnouncedRecord {
+                address: *address,
+                token: *token,
+                since,
+                by,
+            };
             self.announced.insert(upstream.clone(), record);
             events.push(Event::AnnouncedChanged {
                 upstream: upstream.clone(),
@@ -107,6 +156,10 @@ impl State {
                 token: *token,
             });
         }
-        if events.is_empty() { (Effect::Unchanged, events) } else { (Effect::Done, events) }
+        if events.is_empty() {
+            (Effect::Unchanged, events)
+        } else {
+            (Effect::Done, events)
+        }
     }
 }

@@ -3,7 +3,8 @@
 use super::values::{node, text, token, wall};
 use crate::ids::Epoch;
 use crate::redis::{
-    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
+    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
+    RedisSwitch,
 };
 use proptest::collection::vec_deque;
 use proptest::option::of;
@@ -16,8 +17,10 @@ fn mode() -> impl Strategy<Value = RedisMode> {
 }
 
 fn loss() -> impl Strategy<Value = RedisLoss> {
-    (any::<Option<u64>>(), any::<u64>())
-        .prop_map(|(last, bytes)| RedisLoss { last: last.map(Duration::from_nanos), bytes })
+    (any::<Option<u64>>(), any::<u64>()).prop_map(|(last, bytes)| RedisLoss {
+        last: last.map(Duration::from_nanos),
+        bytes,
+    })
 }
 
 fn permit() -> impl Strategy<Value = Duration> {
@@ -30,49 +33,93 @@ fn redis_incarnation() -> impl Strategy<Value = RedisIncarnation> {
 
 pub(super) fn command() -> BoxedStrategy<RedisCommand> {
     prop_oneof![
-        (of(token()), of(node()), text()).prop_map(|(from, to, why)| RedisCommand::Begin { from, to, why }),
+        (of(token()), of(node()), text()).prop_map(|(from, to, why)| RedisCommand::Begin {
+            from,
+            to,
+            why
+        }),
         token().prop_map(|token| RedisCommand::Fence { token }),
-        (of(token()), node(), redis_incarnation(), mode(), permit(), of(loss())).prop_map(
-            |(after, node, incarnation, mode, permit, loss)| RedisCommand::Appoint {
-                after,
-                node,
-                incarnation,
-                mode,
-                permit,
-                loss
-            }
-        ),
+        (
+            of(token()),
+            node(),
+            redis_incarnation(),
+            mode(),
+            permit(),
+            of(loss())
+        )
+            .prop_map(|(after, node, incarnation, mode, permit, loss)| {
+                RedisCommand::Appoint {
+                    after,
+                    node,
+                    incarnation,
+                    mode,
+                    permit,
+                    loss,
+                }
+            }),
         (token(), mode()).prop_map(|(token, mode)| RedisCommand::SetMode { token, mode }),
     ]
     .boxed()
 }
 
 pub(super) fn state() -> impl Strategy<Value = RedisState> {
-    let primary = (node(), redis_incarnation(), token(), wall(), mode(), permit()).prop_map(
-        |(node, incarnation, token, since, mode, permit)| RedisPrimary {
-            node,
-            incarnation,
-            token,
-            since,
-            mode,
-            permit,
-        },
-    );
-    let switch = (of(node()), text(), text(), wall(), any::<bool>())
-        .prop_map(|(to, why, by, since, fenced)| RedisSwitch { to, why, by, since, fenced });
-    let change = (token(), of(node()), node(), (text(), text()), (wall(), wall()), of(loss())).prop_map(
-        |(token, from, to, (why, by), (began, ended), loss)| RedisMove {
-            token,
-            from,
+    let primary = (
+        node(),
+        redis_incarnation(),
+        token(),
+        wall(),
+        mode(),
+        permit(),
+    )
+        .prop_map(
+            |(node, incarnation, token, since, mode, permit)| RedisPrimary {
+                node,
+                incarnation,
+                token,
+                since,
+                mode,
+                permit,
+            },
+        );
+    let switch = (of(node()), text(), text(), wall(), any::<bool>()).prop_map(
+        |(to, why, by, since, fenced)| RedisSwitch {
             to,
             why,
             by,
-            began,
-            ended,
-            loss,
+            since,
+            fenced,
         },
     );
-    (any::<u64>(), of(primary), of(switch), vec_deque(change, 0..3)).prop_map(
-        |(epoch, primary, switch, moves)| RedisState { epoch: Epoch(epoch), primary, switch, moves },
+    let change = (
+        token(),
+        of(node()),
+        node(),
+        (text(), text()),
+        (wall(), wall()),
+        of(loss()),
     )
+        .prop_map(
+            |(token, from, to, (why, by), (began, ended), loss)| RedisMove {
+                token,
+                from,
+                to,
+                why,
+                by,
+                began,
+                ended,
+                loss,
+            },
+        );
+    (
+        any::<u64>(),
+        of(primary),
+        of(switch),
+        vec_deque(change, 0..3),
+    )
+        .prop_map(|(epoch, primary, switch, moves)| RedisState {
+            epoch: Epoch(epoch),
+            primary,
+            switch,
+            moves,
+        })
 }

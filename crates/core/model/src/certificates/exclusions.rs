@@ -25,7 +25,10 @@ pub struct Credential {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Exclusion {
     #[error("certificate {serial} was withdrawn by {by}")]
-    Withdrawn { serial: CertificateSerial, by: String },
+    Withdrawn {
+        serial: CertificateSerial,
+        by: String,
+    },
     #[error("node {0} was removed from the cluster")]
     Removed(NodeId),
 }
@@ -33,8 +36,14 @@ pub enum Exclusion {
 impl Exclusions {
     /// Returns the exclusions that a state records.
     pub fn of(state: &State) -> Self {
-        let removed = state.retired_nodes.iter().map(|node| (*node, state.retired_names.get(node).cloned()));
-        Self { withdrawn: state.withdrawn_certificates.clone(), removed: removed.collect() }
+        let removed = state
+            .retired_nodes
+            .iter()
+            .map(|node| (*node, state.retired_names.get(node).cloned()));
+        Self {
+            withdrawn: state.withdrawn_certificates.clone(),
+            removed: removed.collect(),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -44,7 +53,9 @@ impl Exclusions {
     /// Adds the entries that this list lacks, and the names that it lacks.
     pub fn merge(&mut self, other: &Self) {
         for (serial, withdrawal) in &other.withdrawn {
-            self.withdrawn.entry(serial.clone()).or_insert_with(|| withdrawal.clone());
+            self.withdrawn
+                .entry(serial.clone())
+                .or_insert_with(|| withdrawal.clone());
         }
         for (node, name) in &other.removed {
             let known = self.removed.entry(*node).or_default();
@@ -55,7 +66,10 @@ impl Exclusions {
     /// Checks a certificate. A withdrawal comes first, because a removed node may still report a release.
     pub fn check(&self, Credential { serial, node }: &Credential) -> Result<(), Exclusion> {
         if let Some(withdrawal) = self.withdrawn.get(serial) {
-            return Err(Exclusion::Withdrawn { serial: serial.clone(), by: withdrawal.by.clone() });
+            return Err(Exclusion::Withdrawn {
+                serial: serial.clone(),
+                by: withdrawal.by.clone(),
+            });
         }
         node.filter(|node| self.removed.contains_key(node))
             .map_or(Ok(()), |node| Err(Exclusion::Removed(node)))
@@ -69,19 +83,34 @@ mod tests {
 
     #[test]
     fn a_withdrawal_affects_one_certificate_and_a_removal_all_of_a_node() {
-        let withdrawal = Withdrawal { since: WallTime(1), by: "admin bob".to_owned(), reason: String::new() };
+        let withdrawal = Withdrawal {
+            since: WallTime(1),
+            by: "admin bob".to_owned(),
+            reason: String::new(),
+        };
         let exclusions = Exclusions {
             withdrawn: [("a1".parse().unwrap(), withdrawal)].into(),
             removed: [(NodeId(6), None)].into(),
         };
         let check = |serial: &str, node: Option<u64>| {
-            let credential = Credential { serial: serial.parse().unwrap(), node: node.map(NodeId) };
-            exclusions.check(&credential).map_err(|exclusion| exclusion.to_string())
+            let credential = Credential {
+                serial: serial.parse().unwrap(),
+                node: node.map(NodeId),
+            };
+            exclusions
+                .check(&credential)
+                .map_err(|exclusion| exclusion.to_string())
         };
         assert_eq!((check("a2", None), check("a2", Some(5))), (Ok(()), Ok(())));
-        assert_eq!(check("a2", Some(6)).unwrap_err(), "node 6 was removed from the cluster");
+        assert_eq!(
+            check("a2", Some(6)).unwrap_err(),
+            "node 6 was removed from the cluster"
+        );
         for node in [None, Some(5), Some(6)] {
-            assert_eq!(check("a1", node).unwrap_err(), "certificate a1 was withdrawn by admin bob");
+            assert_eq!(
+                check("a1", node).unwrap_err(),
+                "certificate a1 was withdrawn by admin bob"
+            );
         }
     }
 

@@ -14,7 +14,11 @@ pub(super) fn read_command(json: &[u8]) -> Result<AcmeCommand, DecodeError> {
 
 /// Returns no bytes for the empty state, so that earlier formats keep their encoding.
 pub(super) fn write(state: &AcmeState) -> Vec<u8> {
-    if *state == AcmeState::default() { Vec::new() } else { to_json(state) }
+    if *state == AcmeState::default() {
+        Vec::new()
+    } else {
+        to_json(state)
+    }
 }
 
 pub(super) fn read(json: &[u8]) -> Result<AcmeState, DecodeError> {

@@ -14,7 +14,10 @@ pub(super) fn write_command(serial: &CertificateSerial, reason: &str) -> Wire {
 }
 
 pub(super) fn read_command(c: wire::WithdrawCertificate) -> Result<Command, DecodeError> {
-    Ok(Command::WithdrawCertificate { serial: read_serial(&c.serial)?, reason: c.reason })
+    Ok(Command::WithdrawCertificate {
+        serial: read_serial(&c.serial)?,
+        reason: c.reason,
+    })
 }
 
 pub(super) fn write(
@@ -31,16 +34,25 @@ pub(super) fn write(
 pub(super) fn read(
     record: wire::SnapshotWithdrawnCertificate,
 ) -> Result<(CertificateSerial, Withdrawal), DecodeError> {
-    let withdrawal = Withdrawal { since: WallTime(record.since_ms), by: record.by, reason: record.reason };
+    let withdrawal = Withdrawal {
+        since: WallTime(record.since_ms),
+        by: record.by,
+        reason: record.reason,
+    };
     Ok((read_serial(&record.serial)?, withdrawal))
 }
 
 /// Accepts only the canonical spelling, so that one certificate cannot have two keys.
 fn read_serial(text: &str) -> Result<CertificateSerial, DecodeError> {
-    let serial: CertificateSerial = text.parse().map_err(|error| DecodeError::invalid("serial", error))?;
+    let serial: CertificateSerial = text
+        .parse()
+        .map_err(|error| DecodeError::invalid("serial", error))?;
     if serial.as_str() == text {
         Ok(serial)
     } else {
-        Err(DecodeError::invalid("serial", "it is not in canonical form"))
+        Err(DecodeError::invalid(
+            "serial",
+            "it is not in canonical form",
+        ))
     }
 }

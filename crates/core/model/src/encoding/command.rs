@@ -1,8 +1,9 @@
 //! Commands.
 
 use super::fields::{
-    WireEnum, read_address, read_choices, read_name, read_nanos, read_room, read_secret, read_token,
-    required, required_token, write_address, write_choices, write_name, write_nanos, write_room, write_token,
+    WireEnum, read_address, read_choices, read_name, read_nanos, read_room, read_secret,
+    read_token, required, required_token, write_address, write_choices, write_name, write_nanos,
+    write_room, write_token,
 };
 use super::wire::log_proposal::Command as Wire;
 use super::{DecodeError, acme, certificate, records, redis, spec, wire};
@@ -10,7 +11,8 @@ use crate::command::{Command, NewVerdict};
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, Token, UpstreamName,
+    DrillId, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, Token,
+    UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::state::Verdict;
@@ -21,22 +23,35 @@ use std::net::IpAddr;
 
 pub(super) fn write(command: &Command) -> Wire {
     match command {
-        Command::ApplySpec { spec } => Wire::ApplySpec(wire::ApplySpec { spec: Some(spec::write(spec)) }),
-        Command::PutNode { node } => Wire::PutNode(wire::PutNode { node: Some(spec::write_node(node)) }),
+        Command::ApplySpec { spec } => Wire::ApplySpec(wire::ApplySpec {
+            spec: Some(spec::write(spec)),
+        }),
+        Command::PutNode { node } => Wire::PutNode(wire::PutNode {
+            node: Some(spec::write_node(node)),
+        }),
         Command::RetireNode { node } => Wire::RetireNode(wire::RetireNode { node: node.0 }),
-        Command::RaiseFormat { format } => Wire::RaiseFormat(wire::RaiseFormat { format: format.0 }),
-        Command::RecordIncarnation { node, incarnation, format_max, version } => {
-            Wire::RecordLife(wire::RecordLife {
-                node: node.0,
-                incarnation: incarnation.0,
-                format_max: format_max.0,
-                version: version.clone(),
-            })
+        Command::RaiseFormat { format } => {
+            Wire::RaiseFormat(wire::RaiseFormat { format: format.0 })
         }
-        Command::SetVerdicts { verdicts } => {
-            Wire::SetVerdicts(wire::SetVerdicts { verdicts: verdicts.iter().map(write_verdict).collect() })
-        }
-        Command::SetDrain { upstream, draining, deadline } => Wire::SetDrain(wire::SetDrain {
+        Command::RecordIncarnation {
+            node,
+            incarnation,
+            format_max,
+            version,
+        } => Wire::RecordLife(wire::RecordLife {
+            node: node.0,
+            incarnation: incarnation.0,
+            format_max: format_max.0,
+            version: version.clone(),
+        }),
+        Command::SetVerdicts { verdicts } => Wire::SetVerdicts(wire::SetVerdicts {
+            verdicts: verdicts.iter().map(write_verdict).collect(),
+        }),
+        Command::SetDrain {
+            upstream,
+            draining,
+            deadline,
+        } => Wire::SetDrain(wire::SetDrain {
             upstream: write_name(upstream),
             draining: *draining,
             deadline_ms: deadline.map(|at| at.0),
@@ -62,53 +77,83 @@ pub(super) fn write(command: &Command) -> Wire {
             overrides: write_choices(overrides),
             detection_ns: write_nanos(*detection),
         }),
-        Command::StartStep { ip, operation, step } => Wire::StartStep(wire::StartStep {
+        Command::StartStep {
+            ip,
+            operation,
+            step,
+        } => Wire::StartStep(wire::StartStep {
             ip: write_name(ip),
             operation: operation.0,
             step: step.write(),
         }),
-        Command::FinishStep { ip, operation, step, result, detail } => Wire::FinishStep(wire::FinishStep {
+        Command::FinishStep {
+            ip,
+            operation,
+            step,
+            result,
+            detail,
+        } => Wire::FinishStep(wire::FinishStep {
             ip: write_name(ip),
             operation: operation.0,
             step: step.write(),
             result: result.write(),
             detail: detail.clone(),
         }),
-        Command::CompleteFence { ip, operation, fence, detail } => Wire::CompleteFence(wire::CompleteFence {
+        Command::CompleteFence {
+            ip,
+            operation,
+            fence,
+            detail,
+        } => Wire::CompleteFence(wire::CompleteFence {
             ip: write_name(ip),
             operation: operation.0,
             fence: fence.write(),
             detail: detail.clone(),
         }),
-        Command::Assign { ip, operation } => {
-            Wire::Assign(wire::Assign { ip: write_name(ip), operation: operation.0 })
-        }
-        Command::Retarget { ip, operation, target, target_incarnation, detail } => {
-            Wire::Retarget(wire::Retarget {
-                ip: write_name(ip),
-                operation: operation.0,
-                target: target.0,
-                target_incarnation: target_incarnation.0,
-                detail: detail.clone(),
-            })
-        }
-        Command::CloseOperation { ip, operation, outcome } => Wire::CloseOperation(wire::CloseOperation {
+        Command::Assign { ip, operation } => Wire::Assign(wire::Assign {
+            ip: write_name(ip),
+            operation: operation.0,
+        }),
+        Command::Retarget {
+            ip,
+            operation,
+            target,
+            target_incarnation,
+            detail,
+        } => Wire::Retarget(wire::Retarget {
+            ip: write_name(ip),
+            operation: operation.0,
+            target: target.0,
+            target_incarnation: target_incarnation.0,
+            detail: detail.clone(),
+        }),
+        Command::CloseOperation {
+            ip,
+            operation,
+            outcome,
+        } => Wire::CloseOperation(wire::CloseOperation {
             ip: write_name(ip),
             operation: operation.0,
             outcome: outcome.write(),
         }),
-        Command::AbortOperation { ip, operation, detail } => Wire::AbortOperation(wire::AbortOperation {
+        Command::AbortOperation {
+            ip,
+            operation,
+            detail,
+        } => Wire::AbortOperation(wire::AbortOperation {
             ip: write_name(ip),
             operation: operation.0,
             detail: detail.clone(),
         }),
-        Command::Pause { until, reason } => {
-            Wire::Pause(wire::Pause { until_ms: until.0, reason: reason.clone() })
-        }
+        Command::Pause { until, reason } => Wire::Pause(wire::Pause {
+            until_ms: until.0,
+            reason: reason.clone(),
+        }),
         Command::Resume { expired } => Wire::Resume(wire::Resume { expired: *expired }),
-        Command::CorrectClock { after, to } => {
-            Wire::CorrectClock(wire::CorrectClock { after: *after, to_ms: to.0 })
-        }
+        Command::CorrectClock { after, to } => Wire::CorrectClock(wire::CorrectClock {
+            after: *after,
+            to_ms: to.0,
+        }),
         Command::RecordOutages { outages } => Wire::RecordOutages(wire::RecordOutages {
             outages: outages.iter().map(records::write_outage).collect(),
         }),
@@ -121,25 +166,39 @@ pub(super) fn write(command: &Command) -> Wire {
             why: why.clone(),
             is_manual: *is_manual,
         }),
-        Command::OpenEntrance { ip, why } => {
-            Wire::OpenEntrance(wire::OpenEntrance { ip: write_name(ip), why: why.clone() })
-        }
-        Command::EndTrial { trial, failure } => {
-            Wire::EndTrial(wire::EndTrial { trial: trial.0, failure: failure.clone() })
-        }
+        Command::OpenEntrance { ip, why } => Wire::OpenEntrance(wire::OpenEntrance {
+            ip: write_name(ip),
+            why: why.clone(),
+        }),
+        Command::EndTrial { trial, failure } => Wire::EndTrial(wire::EndTrial {
+            trial: trial.0,
+            failure: failure.clone(),
+        }),
         Command::ForgetLongerLeases { spec_changed } => {
-            Wire::ForgetLongerLeases(wire::ForgetLongerLeases { spec_changed: spec_changed.0 })
+            Wire::ForgetLongerLeases(wire::ForgetLongerLeases {
+                spec_changed: spec_changed.0,
+            })
         }
         Command::ResetBreaker => Wire::ResetBreaker(wire::ResetBreaker {}),
-        Command::RaiseGeneration { generation, statement } => Wire::RaiseGeneration(wire::RaiseGeneration {
+        Command::RaiseGeneration {
+            generation,
+            statement,
+        } => Wire::RaiseGeneration(wire::RaiseGeneration {
             generation: generation.0,
             statement: statement.clone(),
         }),
-        Command::RecordAnnounced { by, announced } => Wire::RecordAnnounced(wire::RecordAnnounced {
-            by: by.0,
-            announced: announced.iter().map(write_announced).collect(),
-        }),
-        Command::PinRoom { room, upstream, replace, token } => Wire::PinRoom(wire::PinRoom {
+        Command::RecordAnnounced { by, announced } => {
+            Wire::RecordAnnounced(wire::RecordAnnounced {
+                by: by.0,
+                announced: announced.iter().map(write_announced).collect(),
+            })
+        }
+        Command::PinRoom {
+            room,
+            upstream,
+            replace,
+            token,
+        } => Wire::PinRoom(wire::PinRoom {
             room: write_room(room),
             upstream: write_name(upstream),
             replace: replace.as_ref().map(write_name),
@@ -149,43 +208,67 @@ pub(super) fn write(command: &Command) -> Wire {
             rooms: rooms.iter().map(write_room).collect(),
             token: Some(write_token(*token)),
         }),
-        Command::ExpireRooms { before } => Wire::ExpireRooms(wire::ExpireRooms { before_ms: before.0 }),
-        Command::SendProviderCall { ip, by, incarnation, token, to, timeout } => {
-            Wire::SendErrand(wire::SendErrand {
-                ip: write_name(ip),
-                by: by.0,
-                incarnation: incarnation.0,
-                token: Some(write_token(*token)),
-                to: to.0,
-                within_ns: write_nanos(*timeout),
-            })
-        }
-        Command::RecallProviderCall { ip, call } => {
-            Wire::RecallErrand(wire::RecallErrand { ip: write_name(ip), errand: call.0 })
-        }
-        Command::EndProviderCall { ip, call, end } => {
-            Wire::EndErrand(wire::EndErrand { ip: write_name(ip), errand: call.0, end: end.write() })
-        }
-        Command::BeginDrill { name, by, runner, incarnation, until } => Wire::BeginDrill(wire::BeginDrill {
+        Command::ExpireRooms { before } => Wire::ExpireRooms(wire::ExpireRooms {
+            before_ms: before.0,
+        }),
+        Command::SendProviderCall {
+            ip,
+            by,
+            incarnation,
+            token,
+            to,
+            timeout,
+        } => Wire::SendErrand(wire::SendErrand {
+            ip: write_name(ip),
+            by: by.0,
+            incarnation: incarnation.0,
+            token: Some(write_token(*token)),
+            to: to.0,
+            within_ns: write_nanos(*timeout),
+        }),
+        Command::RecallProviderCall { ip, call } => Wire::RecallErrand(wire::RecallErrand {
+            ip: write_name(ip),
+            errand: call.0,
+        }),
+        Command::EndProviderCall { ip, call, end } => Wire::EndErrand(wire::EndErrand {
+            ip: write_name(ip),
+            errand: call.0,
+            end: end.write(),
+        }),
+        Command::BeginDrill {
+            name,
+            by,
+            runner,
+            incarnation,
+            until,
+        } => Wire::BeginDrill(wire::BeginDrill {
             name: name.clone(),
             by: by.clone(),
             runner: runner.0,
             incarnation: incarnation.0,
             until_ms: until.0,
         }),
-        Command::StopDrill { drill, reason } => {
-            Wire::StopDrill(wire::StopDrill { drill: drill.0, reason: reason.clone() })
-        }
-        Command::RotateTicketKey { secret } => {
-            Wire::RotateTicketKey(wire::RotateTicketKey { secret: secret.expose().to_vec() })
-        }
+        Command::StopDrill { drill, reason } => Wire::StopDrill(wire::StopDrill {
+            drill: drill.0,
+            reason: reason.clone(),
+        }),
+        Command::RotateTicketKey { secret } => Wire::RotateTicketKey(wire::RotateTicketKey {
+            secret: secret.expose().to_vec(),
+        }),
         Command::Acme(command) => Wire::AcmeJson(acme::write_command(command)),
-        Command::SetUpstreamAddresses { upstream, addresses } => {
-            Wire::SetUpstreamAddresses(write_addresses((upstream, addresses)))
-        }
+        Command::SetUpstreamAddresses {
+            upstream,
+            addresses,
+        } => Wire::SetUpstreamAddresses(write_addresses((upstream, addresses))),
         Command::Redis(command) => redis::write_command(command),
-        Command::WithdrawCertificate { serial, reason } => certificate::write_command(serial, reason),
-        Command::EndDrill { drill, outcome, summary } => Wire::EndDrill(wire::EndDrill {
+        Command::WithdrawCertificate { serial, reason } => {
+            certificate::write_command(serial, reason)
+        }
+        Command::EndDrill {
+            drill,
+            outcome,
+            summary,
+        } => Wire::EndDrill(wire::EndDrill {
             drill: drill.0,
             outcome: outcome.write(),
             summary: summary.clone(),
@@ -195,10 +278,18 @@ pub(super) fn write(command: &Command) -> Wire {
 
 pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
     Ok(match command {
-        Wire::ApplySpec(c) => Command::ApplySpec { spec: spec::read(&required(c.spec, "spec")?)? },
-        Wire::PutNode(c) => Command::PutNode { node: spec::read_node(&required(c.node, "node")?)? },
-        Wire::RetireNode(c) => Command::RetireNode { node: NodeId(c.node) },
-        Wire::RaiseFormat(c) => Command::RaiseFormat { format: Format(c.format) },
+        Wire::ApplySpec(c) => Command::ApplySpec {
+            spec: spec::read(&required(c.spec, "spec")?)?,
+        },
+        Wire::PutNode(c) => Command::PutNode {
+            node: spec::read_node(&required(c.node, "node")?)?,
+        },
+        Wire::RetireNode(c) => Command::RetireNode {
+            node: NodeId(c.node),
+        },
+        Wire::RaiseFormat(c) => Command::RaiseFormat {
+            format: Format(c.format),
+        },
         Wire::RecordLife(c) => Command::RecordIncarnation {
             node: NodeId(c.node),
             incarnation: Incarnation(c.incarnation),
@@ -206,7 +297,11 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             version: c.version,
         },
         Wire::SetVerdicts(c) => Command::SetVerdicts {
-            verdicts: c.verdicts.into_iter().map(read_verdict).collect::<Result<_, _>>()?,
+            verdicts: c
+                .verdicts
+                .into_iter()
+                .map(read_verdict)
+                .collect::<Result<_, _>>()?,
         },
         Wire::SetDrain(c) => Command::SetDrain {
             upstream: read_name(c.upstream, "upstream")?,
@@ -242,9 +337,10 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             fence: Fence::read_required(c.fence, "fence")?,
             detail: c.detail,
         },
-        Wire::Assign(c) => {
-            Command::Assign { ip: read_name(c.ip, "ip")?, operation: OperationId(c.operation) }
-        }
+        Wire::Assign(c) => Command::Assign {
+            ip: read_name(c.ip, "ip")?,
+            operation: OperationId(c.operation),
+        },
         Wire::Retarget(c) => Command::Retarget {
             ip: read_name(c.ip, "ip")?,
             operation: OperationId(c.operation),
@@ -262,41 +358,75 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             operation: OperationId(c.operation),
             detail: c.detail,
         },
-        Wire::Pause(c) => Command::Pause { until: WallTime(c.until_ms), reason: c.reason },
+        Wire::Pause(c) => Command::Pause {
+            until: WallTime(c.until_ms),
+            reason: c.reason,
+        },
         Wire::Resume(c) => Command::Resume { expired: c.expired },
-        Wire::CorrectClock(c) => Command::CorrectClock { after: c.after, to: WallTime(c.to_ms) },
+        Wire::CorrectClock(c) => Command::CorrectClock {
+            after: c.after,
+            to: WallTime(c.to_ms),
+        },
         Wire::RecordOutages(c) => Command::RecordOutages {
-            outages: c.outages.into_iter().map(records::read_outage).collect::<Result<_, _>>()?,
+            outages: c
+                .outages
+                .into_iter()
+                .map(records::read_outage)
+                .collect::<Result<_, _>>()?,
         },
         Wire::TrySpec(c) => Command::TrySpec {
             spec: spec::read(&required(c.spec, "spec")?)?,
             duration: read_nanos(c.duration_ns),
         },
-        Wire::CloseEntrance(c) => {
-            Command::CloseEntrance { ip: read_name(c.ip, "ip")?, why: c.why, is_manual: c.is_manual }
-        }
-        Wire::OpenEntrance(c) => Command::OpenEntrance { ip: read_name(c.ip, "ip")?, why: c.why },
-        Wire::EndTrial(c) => Command::EndTrial { trial: Revision(c.trial), failure: c.failure },
-        Wire::ForgetLongerLeases(c) => Command::ForgetLongerLeases { spec_changed: Revision(c.spec_changed) },
+        Wire::CloseEntrance(c) => Command::CloseEntrance {
+            ip: read_name(c.ip, "ip")?,
+            why: c.why,
+            is_manual: c.is_manual,
+        },
+        Wire::OpenEntrance(c) => Command::OpenEntrance {
+            ip: read_name(c.ip, "ip")?,
+            why: c.why,
+        },
+        Wire::EndTrial(c) => Command::EndTrial {
+            trial: Revision(c.trial),
+            failure: c.failure,
+        },
+        Wire::ForgetLongerLeases(c) => Command::ForgetLongerLeases {
+            spec_changed: Revision(c.spec_changed),
+        },
         Wire::ResetBreaker(wire::ResetBreaker {}) => Command::ResetBreaker,
-        Wire::RaiseGeneration(c) => {
-            Command::RaiseGeneration { generation: Generation(c.generation), statement: c.statement }
-        }
+        Wire::RaiseGeneration(c) => Command::RaiseGeneration {
+            generation: Generation(c.generation),
+            statement: c.statement,
+        },
         Wire::RecordAnnounced(c) => Command::RecordAnnounced {
             by: NodeId(c.by),
-            announced: c.announced.into_iter().map(read_announced).collect::<Result<_, _>>()?,
+            announced: c
+                .announced
+                .into_iter()
+                .map(read_announced)
+                .collect::<Result<_, _>>()?,
         },
         Wire::PinRoom(c) => Command::PinRoom {
             room: read_room(&c.room)?,
             upstream: read_name(c.upstream, "upstream")?,
-            replace: c.replace.map(|name| read_name(name, "replace")).transpose()?,
+            replace: c
+                .replace
+                .map(|name| read_name(name, "replace"))
+                .transpose()?,
             token: required_token(c.token)?,
         },
         Wire::TouchRooms(c) => Command::TouchRooms {
-            rooms: c.rooms.iter().map(|room| read_room(room)).collect::<Result<_, _>>()?,
+            rooms: c
+                .rooms
+                .iter()
+                .map(|room| read_room(room))
+                .collect::<Result<_, _>>()?,
             token: required_token(c.token)?,
         },
-        Wire::ExpireRooms(c) => Command::ExpireRooms { before: WallTime(c.before_ms) },
+        Wire::ExpireRooms(c) => Command::ExpireRooms {
+            before: WallTime(c.before_ms),
+        },
         Wire::SendErrand(c) => Command::SendProviderCall {
             ip: read_name(c.ip, "ip")?,
             by: NodeId(c.by),
@@ -305,9 +435,10 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             to: NodeId(c.to),
             timeout: read_nanos(c.within_ns),
         },
-        Wire::RecallErrand(c) => {
-            Command::RecallProviderCall { ip: read_name(c.ip, "ip")?, call: ProviderCallId(c.errand) }
-        }
+        Wire::RecallErrand(c) => Command::RecallProviderCall {
+            ip: read_name(c.ip, "ip")?,
+            call: ProviderCallId(c.errand),
+        },
         Wire::EndErrand(c) => Command::EndProviderCall {
             ip: read_name(c.ip, "ip")?,
             call: ProviderCallId(c.errand),
@@ -320,12 +451,20 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             incarnation: Incarnation(c.incarnation),
             until: WallTime(c.until_ms),
         },
-        Wire::StopDrill(c) => Command::StopDrill { drill: DrillId(c.drill), reason: c.reason },
-        Wire::RotateTicketKey(c) => Command::RotateTicketKey { secret: read_secret(&c.secret)? },
+        Wire::StopDrill(c) => Command::StopDrill {
+            drill: DrillId(c.drill),
+            reason: c.reason,
+        },
+        Wire::RotateTicketKey(c) => Command::RotateTicketKey {
+            secret: read_secret(&c.secret)?,
+        },
         Wire::AcmeJson(json) => Command::Acme(acme::read_command(&json)?),
         Wire::SetUpstreamAddresses(c) => {
             let (upstream, addresses) = read_addresses(c)?;
-            Command::SetUpstreamAddresses { upstream, addresses }
+            Command::SetUpstreamAddresses {
+                upstream,
+                addresses,
+            }
         }
         Wire::WithdrawCertificate(c) => certificate::read_command(c)?,
         Wire::BeginRedisSwitch(c) => Command::Redis(redis::read_begin(c)),
@@ -356,7 +495,9 @@ fn read_verdict(verdict: wire::NewVerdict) -> Result<NewVerdict, DecodeError> {
     })
 }
 
-fn write_announced((upstream, address, token): &(UpstreamName, IpAddr, Token)) -> wire::NewAnnounced {
+fn write_announced(
+    (upstream, address, token): &(UpstreamName, IpAddr, Token),
+) -> wire::NewAnnounced {
     wire::NewAnnounced {
         upstream: write_name(upstream),
         address: write_address(*address),
@@ -364,7 +505,9 @@ fn write_announced((upstream, address, token): &(UpstreamName, IpAddr, Token)) -
     }
 }
 
-fn read_announced(announced: wire::NewAnnounced) -> Result<(UpstreamName, IpAddr, Token), DecodeError> {
+fn read_announced(
+    announced: wire::NewAnnounced,
+) -> Result<(UpstreamName, IpAddr, Token), DecodeError> {
     Ok((
         read_name(announced.upstream, "upstream")?,
         read_address(&announced.address)?,
@@ -384,7 +527,10 @@ pub(super) fn write_addresses(
 pub(super) fn read_addresses(
     resolved: wire::UpstreamAddresses,
 ) -> Result<(UpstreamName, BTreeSet<IpAddr>), DecodeError> {
-    let addresses =
-        resolved.addresses.iter().map(|address| read_address(address)).collect::<Result<_, _>>()?;
+    let addresses = resolved
+        .addresses
+        .iter()
+        .map(|address| read_address(address))
+        .collect::<Result<_, _>>()?;
     Ok((read_name(resolved.upstream, "upstream")?, addresses))
 }

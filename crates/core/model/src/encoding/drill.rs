@@ -15,10 +15,10 @@ pub(super) fn write(drill: &RunningDrill) -> wire::SnapshotDrill {
         incarnation: drill.incarnation.0,
         since_ms: drill.since.0,
         until_ms: drill.until.0,
-        stop: drill
-            .stop
-            .as_ref()
-            .map(|stop| wire::SnapshotDrillStop { by: stop.by.clone(), reason: stop.reason.clone() }),
+        stop: drill.stop.as_ref().map(|stop| wire::SnapshotDrillStop {
+            by: stop.by.clone(),
+            reason: stop.reason.clone(),
+        }),
     }
 }
 
@@ -31,7 +31,10 @@ pub(super) fn read(drill: wire::SnapshotDrill) -> RunningDrill {
         incarnation: Incarnation(drill.incarnation),
         since: WallTime(drill.since_ms),
         until: WallTime(drill.until_ms),
-        stop: drill.stop.map(|stop| DrillStop { by: stop.by, reason: stop.reason }),
+        stop: drill.stop.map(|stop| DrillStop {
+            by: stop.by,
+            reason: stop.reason,
+        }),
     }
 }
 

@@ -4,7 +4,9 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A newer program wrote the data. The node must stop, because a guess would make its state diverge.
-    #[error("written by a newer version of twinsite ({what}): upgrade this node, then start it again")]
+    #[error(
+        "written by a newer version of twinsite ({what}): upgrade this node, then start it again"
+    )]
     Newer {
         /// The unknown item.
         what: String,
@@ -45,7 +47,10 @@ impl DecodeError {
     }
 
     pub(super) fn invalid(field: &'static str, problem: impl ToString) -> Self {
-        Self::Invalid { field, problem: problem.to_string() }
+        Self::Invalid {
+            field,
+            problem: problem.to_string(),
+        }
     }
 
     pub(super) fn newer(what: String) -> Self {

@@ -29,7 +29,10 @@ pub(super) fn write_name(name: &(impl ToString + ?Sized)) -> String {
 }
 
 pub(super) fn write_token(token: Token) -> wire::LogToken {
-    wire::LogToken { generation: token.generation.0, epoch: token.epoch.0 }
+    wire::LogToken {
+        generation: token.generation.0,
+        epoch: token.epoch.0,
+    }
 }
 
 pub(super) fn read_token(token: wire::LogToken) -> Token {
@@ -61,7 +64,8 @@ pub(super) fn read_address(bytes: &[u8]) -> Result<IpAddr, DecodeError> {
         return Ok(IpAddr::from(v4));
     }
     let v6 = <[u8; 16]>::try_from(bytes);
-    v6.map(IpAddr::from).map_err(|_| DecodeError::invalid("address", "it must have 4 or 16 bytes"))
+    v6.map(IpAddr::from)
+        .map_err(|_| DecodeError::invalid("address", "it must have 4 or 16 bytes"))
 }
 
 pub(super) fn write_room(room: &RoomKey) -> Vec<u8> {
@@ -70,12 +74,15 @@ pub(super) fn write_room(room: &RoomKey) -> Vec<u8> {
 
 pub(super) fn read_room(bytes: &[u8]) -> Result<RoomKey, DecodeError> {
     let key = <[u8; 16]>::try_from(bytes);
-    key.map(RoomKey).map_err(|_| DecodeError::invalid("room", "it must have 16 bytes"))
+    key.map(RoomKey)
+        .map_err(|_| DecodeError::invalid("room", "it must have 16 bytes"))
 }
 
 pub(super) fn read_secret(bytes: &[u8]) -> Result<TicketSecret, DecodeError> {
     let secret = <[u8; 32]>::try_from(bytes);
-    secret.map(TicketSecret::new).map_err(|_| DecodeError::invalid("secret", "it must have 32 bytes"))
+    secret
+        .map(TicketSecret::new)
+        .map_err(|_| DecodeError::invalid("secret", "it must have 32 bytes"))
 }
 
 /// An enum with a wire number for each variant.
@@ -111,7 +118,11 @@ macro_rules! choice {
 }
 
 choice!(Verdict, LogVerdict, [Unknown, Healthy, Unhealthy, Draining]);
-choice!(OperationKind, LogOperationKind, [Placement, Failover, Switchover, Failback, Forced]);
+choice!(
+    OperationKind,
+    LogOperationKind,
+    [Placement, Failover, Switchover, Failback, Forced]
+);
 choice!(
     Reason,
     LogReason,
@@ -131,17 +142,40 @@ choice!(
         OperatorClose,
     ]
 );
-choice!(Step, LogStep, [Decide, Drain, Fence, Move, Observe, Announce, Verify]);
+choice!(
+    Step,
+    LogStep,
+    [Decide, Drain, Fence, Move, Observe, Announce, Verify]
+);
 choice!(StepResult, LogStepResult, [Done, Skipped, TimedOut]);
 choice!(Fence, LogFence, [NoOwner, Released, LeaseEnded, Attested]);
 choice!(
     SafetyRule,
     LogSafetyRule,
-    [TargetHealthy, TargetReachesStore, TargetReady, NotPaused, BreakerClosed, ProviderReady]
+    [
+        TargetHealthy,
+        TargetReachesStore,
+        TargetReady,
+        NotPaused,
+        BreakerClosed,
+        ProviderReady
+    ]
 );
-choice!(ProviderCallOutcome, LogErrandEnd, [Accepted, Refused, Unanswered, NotMade, WaitedOut]);
-choice!(DrillOutcome, LogDrillOutcome, [Passed, Failed, Aborted, Abandoned]);
-choice!(TrialOutcome, LogTrialOutcome, [Kept, Undone, Failed, Superseded]);
+choice!(
+    ProviderCallOutcome,
+    LogErrandEnd,
+    [Accepted, Refused, Unanswered, NotMade, WaitedOut]
+);
+choice!(
+    DrillOutcome,
+    LogDrillOutcome,
+    [Passed, Failed, Aborted, Abandoned]
+);
+choice!(
+    TrialOutcome,
+    LogTrialOutcome,
+    [Kept, Undone, Failed, Superseded]
+);
 choice!(RedisMode, LogRedisMode, [Paired, Solo]);
 choice!(Outcome, LogOutcome, [Verified, Unverified, Aborted]);
 
@@ -149,6 +183,12 @@ pub(super) fn write_choices<C: WireEnum + Copy>(choices: &[C]) -> Vec<i32> {
     choices.iter().map(|choice| choice.write()).collect()
 }
 
-pub(super) fn read_choices<C: WireEnum>(numbers: &[i32], field: &'static str) -> Result<Vec<C>, DecodeError> {
-    numbers.iter().map(|number| C::read_required(*number, field)).collect()
+pub(super) fn read_choices<C: WireEnum>(
+    numbers: &[i32],
+    field: &'static str,
+) -> Result<Vec<C>, DecodeError> {
+    numbers
+        .iter()
+        .map(|number| C::read_required(*number, field))
+        .collect()
 }

@@ -5,7 +5,10 @@ use proptest::prelude::*;
 use twinsite_fuzz::{config, corpus, mutated};
 
 fn inputs() -> impl Strategy<Value = Vec<u8>> {
-    mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/golden"), "bin"))
+    mutated(corpus(
+        concat!(env!("CARGO_MANIFEST_DIR"), "/golden"),
+        "bin",
+    ))
 }
 
 proptest! {

@@ -3,7 +3,8 @@
 mod names;
 
 use super::{
-    decode_proposal, decode_proposal_as, decode_state, decode_state_as, encode_proposal, encode_state,
+    decode_proposal, decode_proposal_as, decode_state, decode_state_as, encode_proposal,
+    encode_state,
 };
 use crate::format::Format;
 use crate::samples;
@@ -23,7 +24,8 @@ fn golden(format: Format, name: &str, written_now: &[u8]) -> Vec<u8> {
         fs::create_dir_all(directory(format)).unwrap();
         fs::write(&path, written_now).unwrap();
     }
-    fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}; see golden/README.md", path.display()))
+    fs::read(&path)
+        .unwrap_or_else(|error| panic!("{}: {error}; see golden/README.md", path.display()))
 }
 
 #[test]
@@ -32,7 +34,10 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
         let bytes = encode_proposal(&proposal);
         let format = proposal.required_format();
         let kept = golden(format, name, &bytes);
-        assert!(kept == bytes, "{name}: this program writes other bytes than the format's first one did");
+        assert!(
+            kept == bytes,
+            "{name}: this program writes other bytes than the format's first one did"
+        );
         assert_eq!(decode_proposal(&kept), Ok(proposal), "{name}");
     }
 }
@@ -49,13 +54,25 @@ fn states() -> Vec<(&'static str, State)> {
         ("state-media", samples::state_with_media()),
         ("state-redis", samples::state_with_redis()),
         ("state-pending-spec", samples::state_with_pending_spec()),
-        ("state-withdrawn", samples::state_with_withdrawn_certificate()),
+        (
+            "state-withdrawn",
+            samples::state_with_withdrawn_certificate(),
+        ),
         ("state-acme", samples::state_with_acme()),
-        ("state-object-revisions", samples::state_with_object_revisions()),
+        (
+            "state-object-revisions",
+            samples::state_with_object_revisions(),
+        ),
         ("state-scale", samples::state_of_format_13()),
-        ("state-corrected-clock", samples::state_with_corrected_clock()),
+        (
+            "state-corrected-clock",
+            samples::state_with_corrected_clock(),
+        ),
         ("state-records", samples::state_with_records()),
-        ("state-exposed-account", samples::state_with_exposed_account()),
+        (
+            "state-exposed-account",
+            samples::state_with_exposed_account(),
+        ),
         ("state-outages", samples::state_with_outages()),
     ]
 }
@@ -65,7 +82,10 @@ fn the_state_is_written_and_read_as_in_the_golden_files() {
     for (name, state) in states() {
         let bytes = encode_state(&state);
         let kept = golden(state.format, name, &bytes);
-        assert!(kept == bytes, "{name}: this program writes other bytes than the format's first one did");
+        assert!(
+            kept == bytes,
+            "{name}: this program writes other bytes than the format's first one did"
+        );
         assert_eq!(decode_state(&kept), Ok(state), "{name}");
     }
 }
@@ -76,7 +96,9 @@ fn no_golden_file_is_left_without_a_test() {
         let proposals = samples::proposals().into_iter();
         let of_format = proposals.filter(|(_, proposal)| proposal.required_format() == format);
         let mut known: Vec<_> = of_format.map(|(name, _)| format!("{name}.bin")).collect();
-        let states = states().into_iter().filter(|(_, state)| state.format == format);
+        let states = states()
+            .into_iter()
+            .filter(|(_, state)| state.format == format);
         known.extend(states.map(|(name, _)| format!("{name}.bin")));
         known.sort();
         let mut found: Vec<_> = fs::read_dir(directory(format))

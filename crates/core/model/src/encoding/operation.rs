@@ -1,12 +1,14 @@
 //! Operations with their journal, and owners.
 
 use super::fields::{
-    WireEnum, read_choices, read_name, read_nanos, read_token, required_token, write_choices, write_name,
-    write_nanos, write_token,
+    WireEnum, read_choices, read_name, read_nanos, read_token, required_token, write_choices,
+    write_name, write_nanos, write_token,
 };
 use super::{DecodeError, wire};
 use crate::ids::{Incarnation, NodeId, OperationId};
-use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
+use crate::operation::{
+    Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult,
+};
 use crate::state::owner::Owner;
 use crate::time::WallTime;
 
@@ -66,8 +68,16 @@ pub(super) fn read(operation: wire::SnapshotOperation) -> Result<Operation, Deco
         detection: read_nanos(operation.detection_ns),
         fence: Fence::read(operation.fence)?,
         token: operation.token.map(read_token),
-        steps: operation.steps.into_iter().map(read_step).collect::<Result<_, _>>()?,
-        ended: end(operation.ended_ms, Outcome::read(operation.outcome)?, "outcome")?,
+        steps: operation
+            .steps
+            .into_iter()
+            .map(read_step)
+            .collect::<Result<_, _>>()?,
+        ended: end(
+            operation.ended_ms,
+            Outcome::read(operation.outcome)?,
+            "outcome",
+        )?,
     })
 }
 
@@ -85,7 +95,11 @@ fn read_step(record: wire::SnapshotStep) -> Result<StepRecord, DecodeError> {
     Ok(StepRecord {
         step: Step::read_required(record.step, "step")?,
         started: WallTime(record.started_ms),
-        finished: end(record.finished_ms, StepResult::read(record.result)?, "result")?,
+        finished: end(
+            record.finished_ms,
+            StepResult::read(record.result)?,
+            "result",
+        )?,
         detail: record.detail,
     })
 }
@@ -99,6 +113,9 @@ fn end<T>(
     match (at_ms, how) {
         (Some(at), Some(how)) => Ok(Some((WallTime(at), how))),
         (None, None) => Ok(None),
-        _ => Err(DecodeError::invalid(field, "a time without a result, or a result without a time")),
+        _ => Err(DecodeError::invalid(
+            field,
+            "a time without a result, or a result without a time",
+        )),
     }
 }

@@ -59,6 +59,18 @@ pub(super) fn write_closure(closure: &Closure) -> wire::SnapshotClosure {
 }
 
 pub(super) fn read_closure(closure: wire::SnapshotClosure) -> Closure {
-    let wire::SnapshotClosure { since_ms, ended_ms, why, is_manual, repeats } = closure;
-    Closure { since: WallTime(since_ms), ended: ended_ms.map(WallTime), why, is_manual, repeats }
+    let wire::SnapshotClosure {
+        since_ms,
+        ended_ms,
+        why,
+        is_manual,
+        repeats,
+    } = closure;
+    Closure {
+        since: WallTime(since_ms),
+        ended: ended_ms.map(WallTime),
+        why,
+        is_manual,
+        repeats,
+    }
 }

@@ -5,7 +5,8 @@ use super::wire::log_proposal::Command as Wire;
 use super::{DecodeError, wire};
 use crate::ids::{Epoch, NodeId};
 use crate::redis::{
-    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
+    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
+    RedisSwitch,
 };
 use crate::time::WallTime;
 
@@ -16,31 +17,43 @@ pub(super) fn write_command(command: &RedisCommand) -> Wire {
             to: to.map(|to| to.0),
             why: why.clone(),
         }),
-        RedisCommand::Fence { token } => {
-            Wire::FenceRedis(wire::FenceRedis { token: Some(write_token(*token)) })
-        }
-        RedisCommand::Appoint { after, node, incarnation, mode, permit, loss } => {
-            Wire::AppointRedis(wire::AppointRedis {
-                after: after.map(write_token),
-                node: node.0,
-                life: incarnation.0,
-                mode: mode.write(),
-                permit_ns: write_nanos(*permit),
-                loss: loss.map(write_loss),
-            })
-        }
-        RedisCommand::SetMode { token, mode } => {
-            Wire::SetRedisMode(wire::SetRedisMode { token: Some(write_token(*token)), mode: mode.write() })
-        }
+        RedisCommand::Fence { token } => Wire::FenceRedis(wire::FenceRedis {
+            token: Some(write_token(*token)),
+        }),
+        RedisCommand::Appoint {
+            after,
+            node,
+            incarnation,
+            mode,
+            permit,
+            loss,
+        } => Wire::AppointRedis(wire::AppointRedis {
+            after: after.map(write_token),
+            node: node.0,
+            life: incarnation.0,
+            mode: mode.write(),
+            permit_ns: write_nanos(*permit),
+            loss: loss.map(write_loss),
+        }),
+        RedisCommand::SetMode { token, mode } => Wire::SetRedisMode(wire::SetRedisMode {
+            token: Some(write_token(*token)),
+            mode: mode.write(),
+        }),
     }
 }
 
 pub(super) fn read_begin(c: wire::BeginRedisSwitch) -> RedisCommand {
-    RedisCommand::Begin { from: c.from.map(read_token), to: c.to.map(NodeId), why: c.why }
+    RedisCommand::Begin {
+        from: c.from.map(read_token),
+        to: c.to.map(NodeId),
+        why: c.why,
+    }
 }
 
 pub(super) fn read_fence(c: wire::FenceRedis) -> Result<RedisCommand, DecodeError> {
-    Ok(RedisCommand::Fence { token: required_token(c.token)? })
+    Ok(RedisCommand::Fence {
+        token: required_token(c.token)?,
+    })
 }
 
 pub(super) fn read_appoint(c: wire::AppointRedis) -> Result<RedisCommand, DecodeError> {
@@ -56,15 +69,24 @@ pub(super) fn read_appoint(c: wire::AppointRedis) -> Result<RedisCommand, Decode
 
 pub(super) fn read_mode(c: wire::SetRedisMode) -> Result<RedisCommand, DecodeError> {
     let mode = RedisMode::read_required(c.mode, "mode")?;
-    Ok(RedisCommand::SetMode { token: required_token(c.token)?, mode })
+    Ok(RedisCommand::SetMode {
+        token: required_token(c.token)?,
+        mode,
+    })
 }
 
 fn write_loss(loss: RedisLoss) -> wire::LogRedisLoss {
-    wire::LogRedisLoss { bytes: loss.bytes, last_ns: loss.last.map(write_nanos) }
+    wire::LogRedisLoss {
+        bytes: loss.bytes,
+        last_ns: loss.last.map(write_nanos),
+    }
 }
 
 fn read_loss(loss: wire::LogRedisLoss) -> RedisLoss {
-    RedisLoss { last: loss.last_ns.map(read_nanos), bytes: loss.bytes }
+    RedisLoss {
+        last: loss.last_ns.map(read_nanos),
+        bytes: loss.bytes,
+    }
 }
 
 /// Returns `None` for the default state, as older formats require.
@@ -74,21 +96,27 @@ pub(super) fn write(state: &RedisState) -> Option<wire::SnapshotRedis> {
     }
     Some(wire::SnapshotRedis {
         epoch: state.epoch.0,
-        primary: state.primary.as_ref().map(|primary| wire::SnapshotRedisPrimary {
-            node: primary.node.0,
-            life: primary.incarnation.0,
-            token: Some(write_token(primary.token)),
-            since_ms: primary.since.0,
-            mode: primary.mode.write(),
-            permit_ns: write_nanos(primary.permit),
-        }),
-        switch: state.switch.as_ref().map(|switch| wire::SnapshotRedisSwitch {
-            to: switch.to.map(|to| to.0),
-            why: switch.why.clone(),
-            by: switch.by.clone(),
-            since_ms: switch.since.0,
-            fenced: switch.fenced,
-        }),
+        primary: state
+            .primary
+            .as_ref()
+            .map(|primary| wire::SnapshotRedisPrimary {
+                node: primary.node.0,
+                life: primary.incarnation.0,
+                token: Some(write_token(primary.token)),
+                since_ms: primary.since.0,
+                mode: primary.mode.write(),
+                permit_ns: write_nanos(primary.permit),
+            }),
+        switch: state
+            .switch
+            .as_ref()
+            .map(|switch| wire::SnapshotRedisSwitch {
+                to: switch.to.map(|to| to.0),
+                why: switch.why.clone(),
+                by: switch.by.clone(),
+                since_ms: switch.since.0,
+                fenced: switch.fenced,
+            }),
         moves: state.moves.iter().map(write_move).collect(),
     })
 }
@@ -115,7 +143,11 @@ pub(super) fn read(state: wire::SnapshotRedis) -> Result<RedisState, DecodeError
         epoch: Epoch(state.epoch),
         primary: state.primary.map(primary).transpose()?,
         switch: state.switch.map(switch),
-        moves: state.moves.into_iter().map(read_move).collect::<Result<_, _>>()?,
+        moves: state
+            .moves
+            .into_iter()
+            .map(read_move)
+            .collect::<Result<_, _>>()?,
     })
 }
 

@@ -7,29 +7,40 @@ use crate::ids::Revision;
 use crate::request::{CallDigest, Precondition, RequestId, StateObject};
 
 pub(super) fn write_digest(id: Option<&RequestId>) -> Vec<u8> {
-    id.and_then(|id| id.digest).map(|digest| digest.0.to_vec()).unwrap_or_default()
+    id.and_then(|id| id.digest)
+        .map(|digest| digest.0.to_vec())
+        .unwrap_or_default()
 }
 
 pub(super) fn read_id(id: String, digest: &[u8]) -> Result<RequestId, DecodeError> {
-    let id =
-        RequestId::new(id).ok_or_else(|| DecodeError::invalid("request_id", "it must have 1 to 64 bytes"))?;
+    let id = RequestId::new(id)
+        .ok_or_else(|| DecodeError::invalid("request_id", "it must have 1 to 64 bytes"))?;
     if digest.is_empty() {
         return Ok(id);
     }
-    let digest = digest.try_into().map_err(|_| DecodeError::invalid("digest", "it must have 16 bytes"))?;
+    let digest = digest
+        .try_into()
+        .map_err(|_| DecodeError::invalid("digest", "it must have 16 bytes"))?;
     Ok(id.with_digest(Some(CallDigest(digest))))
 }
 
-pub(super) fn write_revision((object, revision): (&StateObject, &Revision)) -> wire::ObjectRevision {
+pub(super) fn write_revision(
+    (object, revision): (&StateObject, &Revision),
+) -> wire::ObjectRevision {
     let object = match object {
         StateObject::Spec => Object::Spec(true),
         StateObject::FloatingIp(name) => Object::FloatingIp(write_name(name)),
         StateObject::Upstream(name) => Object::Upstream(write_name(name)),
     };
-    wire::ObjectRevision { revision: revision.0, object: Some(object) }
+    wire::ObjectRevision {
+        revision: revision.0,
+        object: Some(object),
+    }
 }
 
-pub(super) fn read_revision(entry: wire::ObjectRevision) -> Result<(StateObject, Revision), DecodeError> {
+pub(super) fn read_revision(
+    entry: wire::ObjectRevision,
+) -> Result<(StateObject, Revision), DecodeError> {
     let object = match required(entry.object, "object")? {
         Object::Spec(true) => StateObject::Spec,
         Object::Spec(false) => return Err(DecodeError::invalid("spec", "it must be true")),

@@ -9,7 +9,10 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
 pub(super) fn write(spec: &ClusterSpec) -> wire::SpecJson {
-    wire::SpecJson { version: SPEC_VERSION, json: to_json(spec) }
+    wire::SpecJson {
+        version: SPEC_VERSION,
+        json: to_json(spec),
+    }
 }
 
 pub(super) fn read(spec: &wire::SpecJson) -> Result<Arc<ClusterSpec>, DecodeError> {
@@ -17,7 +20,10 @@ pub(super) fn read(spec: &wire::SpecJson) -> Result<Arc<ClusterSpec>, DecodeErro
 }
 
 pub(super) fn write_node(node: &NodeSpec) -> wire::SpecJson {
-    wire::SpecJson { version: SPEC_VERSION, json: to_json(node) }
+    wire::SpecJson {
+        version: SPEC_VERSION,
+        json: to_json(node),
+    }
 }
 
 pub(super) fn read_node(node: &wire::SpecJson) -> Result<NodeSpec, DecodeError> {
@@ -26,7 +32,10 @@ pub(super) fn read_node(node: &wire::SpecJson) -> Result<NodeSpec, DecodeError> 
 
 fn read_json<T: DeserializeOwned>(part: &wire::SpecJson) -> Result<T, DecodeError> {
     if part.version > SPEC_VERSION {
-        return Err(DecodeError::newer(format!("version {} of the specification", part.version)));
+        return Err(DecodeError::newer(format!(
+            "version {} of the specification",
+            part.version
+        )));
     }
     serde_json::from_slice(&part.json).map_err(|error| DecodeError::invalid("spec", error))
 }

@@ -2,23 +2,25 @@
 
 use super::command::{read_addresses, write_addresses};
 use super::fields::{
-    WireEnum, read_address, read_name, read_nanos, read_room, read_secret, required, required_token,
-    write_address, write_name, write_nanos, write_room, write_token,
+    WireEnum, read_address, read_name, read_nanos, read_room, read_secret, required,
+    required_token, write_address, write_name, write_nanos, write_room, write_token,
 };
 use super::{
-    DecodeError, acme, certificate, drill, operation, provider_call, records, redis, request, spec, wire,
+    DecodeError, acme, certificate, drill, operation, provider_call, records, redis, request, spec,
+    wire,
 };
 use crate::format::Format;
 use crate::ids::{
-    Epoch, FloatingIpName, Generation, Incarnation, NodeId, ProviderCallId, Revision, RoomKey, UpstreamName,
+    Epoch, FloatingIpName, Generation, Incarnation, NodeId, ProviderCallId, Revision, RoomKey,
+    UpstreamName,
 };
 use crate::state::failures::{FailedOwners, LostIncarnation};
 use crate::state::outage::OutageLog;
 use crate::state::ticket_keys::TicketKey;
 use crate::state::upstream_index::UpstreamIndex;
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
-    State, Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause,
+    Pin, State, Verdict, VerdictRecord,
 };
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
@@ -39,7 +41,10 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         retired_names: state
             .retired_names
             .iter()
-            .map(|(node, name)| wire::SnapshotRetiredName { node: node.0, name: write_name(name) })
+            .map(|(node, name)| wire::SnapshotRetiredName {
+                node: node.0,
+                name: write_name(name),
+            })
             .collect(),
         verdicts: state.verdicts.iter().map(write_verdict).collect(),
         drains: state.drains.iter().map(write_drain).collect(),
@@ -47,7 +52,11 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         moves: state.moves.0,
         pause: state.pause.as_ref().map(write_pause),
         automatic_failovers_ms: state.automatic_failovers.iter().map(|at| at.0).collect(),
-        history: state.history.iter().map(|ended| operation::write(ended)).collect(),
+        history: state
+            .history
+            .iter()
+            .map(|ended| operation::write(ended))
+            .collect(),
         announced: state.announced.iter().map(write_announced).collect(),
         sessions_token: Some(write_token(state.sessions.token)),
         pins: state.sessions.pins.iter().map(write_pin).collect(),
@@ -60,7 +69,11 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
                 digest: request::write_digest(Some(id)),
             })
             .collect(),
-        object_revisions: state.object_revisions.iter().map(request::write_revision).collect(),
+        object_revisions: state
+            .object_revisions
+            .iter()
+            .map(request::write_revision)
+            .collect(),
         longest_lease_ns: write_nanos(state.longest.lease),
         longest_wait_ns: write_nanos(state.longest.wait),
         drill: state.drill.as_ref().map(drill::write),
@@ -70,12 +83,25 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         redis: redis::write(&state.redis),
         pending_spec: state.pending_spec.as_deref().map(spec::write),
         spec_settled: state.spec_settled.0,
-        lost_lives: state.lost_incarnations.iter().map(write_lost_incarnation).collect(),
-        withdrawn_certificates: state.withdrawn_certificates.iter().map(certificate::write).collect(),
+        lost_lives: state
+            .lost_incarnations
+            .iter()
+            .map(write_lost_incarnation)
+            .collect(),
+        withdrawn_certificates: state
+            .withdrawn_certificates
+            .iter()
+            .map(certificate::write)
+            .collect(),
         acme_json: acme::write(&state.acme),
         resolved: state.resolved.iter().map(write_addresses).collect(),
         outages_since_ms: state.outages.since.0,
-        outages: state.outages.entries.iter().map(records::write_outage).collect(),
+        outages: state
+            .outages
+            .entries
+            .iter()
+            .map(records::write_outage)
+            .collect(),
         trial: state.trial.as_ref().map(records::write_trial),
     }
 }
@@ -86,7 +112,10 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         return Err(DecodeError::newer(format!("format {}", format.0)));
     }
     if format < Format::PROVIDER_CALLS
-        && state.floating_ips.iter().any(|ip| ip.errands > 0 || ip.errand.is_some())
+        && state
+            .floating_ips
+            .iter()
+            .any(|ip| ip.errands > 0 || ip.errand.is_some())
     {
         return Err(DecodeError::invalid("errands", "this format has none"));
     }
@@ -94,7 +123,10 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         return Err(DecodeError::invalid("drills", "this format has none"));
     }
     if format < Format::PLACES && state.pins.iter().any(|pin| pin.placed.is_some()) {
-        return Err(DecodeError::invalid("pins", "this format has no placement times"));
+        return Err(DecodeError::invalid(
+            "pins",
+            "this format has no placement times",
+        ));
     }
     if format < Format::EDGE && !(state.ticket_keys.is_empty() && state.earlier_specs.is_empty()) {
         return Err(DecodeError::invalid(
@@ -112,7 +144,10 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         ));
     }
     if format < Format::AVAILABILITY && !state.withdrawn_certificates.is_empty() {
-        return Err(DecodeError::invalid("withdrawn_certificates", "this format has none"));
+        return Err(DecodeError::invalid(
+            "withdrawn_certificates",
+            "this format has none",
+        ));
     }
     if format < Format::WEB && !(state.acme_json.is_empty() && state.resolved.is_empty()) {
         return Err(DecodeError::invalid(
@@ -120,7 +155,10 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has neither automatic HTTPS nor dynamic upstreams",
         ));
     }
-    let has_digests = state.requests.iter().any(|request| !request.digest.is_empty());
+    let has_digests = state
+        .requests
+        .iter()
+        .any(|request| !request.digest.is_empty());
     if format < Format::API && (has_digests || !state.object_revisions.is_empty()) {
         return Err(DecodeError::invalid(
             "object_revisions",
@@ -128,22 +166,41 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         ));
     }
     if format < Format::FOUNDING && state.clock_corrections > 0 {
-        return Err(DecodeError::invalid("clock_corrections", "this format has none"));
+        return Err(DecodeError::invalid(
+            "clock_corrections",
+            "this format has none",
+        ));
     }
     if format < Format::RECORDS && !state.retired_names.is_empty() {
-        return Err(DecodeError::invalid("retired_names", "this format has none"));
+        return Err(DecodeError::invalid(
+            "retired_names",
+            "this format has none",
+        ));
     }
     let has_outages = state.outages_since_ms > 0 || !state.outages.is_empty();
     if format < Format::EXCLUSIONS && (has_outages || state.trial.is_some()) {
-        return Err(DecodeError::invalid("outages", "this format has neither outages nor trials"));
+        return Err(DecodeError::invalid(
+            "outages",
+            "this format has neither outages nor trials",
+        ));
     }
     if format < Format::EXCLUSIONS && state.floating_ips.iter().any(|ip| ip.closure.is_some()) {
-        return Err(DecodeError::invalid("closure", "this format has no second entrances"));
+        return Err(DecodeError::invalid(
+            "closure",
+            "this format has no second entrances",
+        ));
     }
-    let outages = state.outages.into_iter().map(records::read_outage).collect::<Result<_, _>>()?;
+    let outages = state
+        .outages
+        .into_iter()
+        .map(records::read_outage)
+        .collect::<Result<_, _>>()?;
     let written = state.spec.as_ref().map(spec::read).transpose()?;
     let pins = table(state.pins, "pins", read_pin)?.into();
-    let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
+    let sessions = EmbeddedSessions {
+        token: required_token(state.sessions_token)?,
+        pins,
+    };
     let retired = state.retired_nodes.into_iter().map(NodeId);
     let requests = state.requests.into_iter();
     let mut read = State {
@@ -174,8 +231,14 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         floating_ips: table(state.floating_ips, "floating_ips", read_floating_ip)?.into(),
         moves: Epoch(state.moves),
         pause: state.pause.map(read_pause),
-        automatic_failovers: state.automatic_failovers_ms.into_iter().map(WallTime).collect(),
-        lost_incarnations: table(state.lost_lives, "lost_lives", |lost| Ok(read_lost_incarnation(lost)))?,
+        automatic_failovers: state
+            .automatic_failovers_ms
+            .into_iter()
+            .map(WallTime)
+            .collect(),
+        lost_incarnations: table(state.lost_lives, "lost_lives", |lost| {
+            Ok(read_lost_incarnation(lost))
+        })?,
         history: state
             .history
             .into_iter()
@@ -187,19 +250,43 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             .map(|it| Ok((request::read_id(it.id, &it.digest)?, Revision(it.revision))))
             .collect::<Result<VecDeque<_>, DecodeError>>()?
             .into(),
-        object_revisions: table(state.object_revisions, "object_revisions", request::read_revision)?.into(),
+        object_revisions: table(
+            state.object_revisions,
+            "object_revisions",
+            request::read_revision,
+        )?
+        .into(),
         drill: state.drill.map(drill::read),
-        drills: state.drills.into_iter().map(drill::read_record).collect::<Result<_, _>>()?,
-        ticket_keys: state.ticket_keys.into_iter().map(read_ticket_key).collect::<Result<_, _>>()?,
-        earlier_specs: state.earlier_specs.into_iter().map(read_earlier_spec).collect::<Result<_, _>>()?,
-        redis: state.redis.map(redis::read).transpose()?.unwrap_or_default(),
+        drills: state
+            .drills
+            .into_iter()
+            .map(drill::read_record)
+            .collect::<Result<_, _>>()?,
+        ticket_keys: state
+            .ticket_keys
+            .into_iter()
+            .map(read_ticket_key)
+            .collect::<Result<_, _>>()?,
+        earlier_specs: state
+            .earlier_specs
+            .into_iter()
+            .map(read_earlier_spec)
+            .collect::<Result<_, _>>()?,
+        redis: state
+            .redis
+            .map(redis::read)
+            .transpose()?
+            .unwrap_or_default(),
         withdrawn_certificates: table(
             state.withdrawn_certificates,
             "withdrawn_certificates",
             certificate::read,
         )?,
         acme: acme::read(&state.acme_json)?,
-        outages: OutageLog { since: WallTime(state.outages_since_ms), entries: Arc::new(outages) },
+        outages: OutageLog {
+            since: WallTime(state.outages_since_ms),
+            entries: Arc::new(outages),
+        },
         trial: state.trial.map(records::read_trial).transpose()?,
         upstream_index: UpstreamIndex::default(),
     };
@@ -213,7 +300,10 @@ fn has_format_9(state: &wire::Snapshot) -> bool {
     state.pending_spec.is_some()
         || state.spec_settled > 0
         || !state.lost_lives.is_empty()
-        || state.floating_ips.iter().any(|ip| ip.failed_owners.is_some())
+        || state
+            .floating_ips
+            .iter()
+            .any(|ip| ip.failed_owners.is_some())
 }
 
 /// Reads a list that represents a map. Keys must be sorted and unique.
@@ -262,7 +352,9 @@ fn write_verdict((upstream, record): (&UpstreamName, &VerdictRecord)) -> wire::S
     }
 }
 
-fn read_verdict(verdict: wire::SnapshotVerdict) -> Result<(UpstreamName, VerdictRecord), DecodeError> {
+fn read_verdict(
+    verdict: wire::SnapshotVerdict,
+) -> Result<(UpstreamName, VerdictRecord), DecodeError> {
     let record = VerdictRecord {
         health: Verdict::read_required(verdict.health, "health")?,
         since: WallTime(verdict.since_ms),
@@ -281,8 +373,11 @@ fn write_drain((upstream, drain): (&UpstreamName, &Drain)) -> wire::SnapshotDrai
 }
 
 fn read_drain(drain: wire::SnapshotDrain) -> Result<(UpstreamName, Drain), DecodeError> {
-    let record =
-        Drain { since: WallTime(drain.since_ms), by: drain.by, deadline: drain.deadline_ms.map(WallTime) };
+    let record = Drain {
+        since: WallTime(drain.since_ms),
+        by: drain.by,
+        deadline: drain.deadline_ms.map(WallTime),
+    };
     Ok((read_name(drain.upstream, "upstream")?, record))
 }
 
@@ -303,7 +398,10 @@ fn write_failed_owners(failed: &FailedOwners) -> Option<wire::SnapshotFailedOwne
     let incarnations = failed.incarnations.iter();
     (*failed != FailedOwners::default()).then(|| wire::SnapshotFailedOwners {
         lives: incarnations
-            .map(|(node, incarnation)| wire::SnapshotFailedOwner { node: node.0, incarnation: incarnation.0 })
+            .map(|(node, incarnation)| wire::SnapshotFailedOwner {
+                node: node.0,
+                incarnation: incarnation.0,
+            })
             .collect(),
         rounds: failed.rounds,
         last_ms: failed.last.0,
@@ -311,8 +409,9 @@ fn write_failed_owners(failed: &FailedOwners) -> Option<wire::SnapshotFailedOwne
 }
 
 fn read_failed_owners(failed: wire::SnapshotFailedOwners) -> Result<FailedOwners, DecodeError> {
-    let incarnation =
-        |failed: wire::SnapshotFailedOwner| Ok((NodeId(failed.node), Incarnation(failed.incarnation)));
+    let incarnation = |failed: wire::SnapshotFailedOwner| {
+        Ok((NodeId(failed.node), Incarnation(failed.incarnation)))
+    };
     Ok(FailedOwners {
         incarnations: table(failed.lives, "failed_owners", incarnation)?,
         rounds: failed.rounds,
@@ -321,11 +420,18 @@ fn read_failed_owners(failed: wire::SnapshotFailedOwners) -> Result<FailedOwners
 }
 
 fn write_lost_incarnation((node, lost): (&NodeId, &LostIncarnation)) -> wire::SnapshotLostLife {
-    wire::SnapshotLostLife { node: node.0, incarnation: lost.incarnation.0, at_ms: lost.at.0 }
+    wire::SnapshotLostLife {
+        node: node.0,
+        incarnation: lost.incarnation.0,
+        at_ms: lost.at.0,
+    }
 }
 
 fn read_lost_incarnation(lost: wire::SnapshotLostLife) -> (NodeId, LostIncarnation) {
-    let record = LostIncarnation { incarnation: Incarnation(lost.incarnation), at: WallTime(lost.at_ms) };
+    let record = LostIncarnation {
+        incarnation: Incarnation(lost.incarnation),
+        at: WallTime(lost.at_ms),
+    };
     (NodeId(lost.node), record)
 }
 
@@ -338,7 +444,11 @@ fn read_floating_ip(
         operation: entry.operation.map(operation::read).transpose()?,
         last_call: ProviderCallId(entry.errands),
         call: entry.errand.map(provider_call::read).transpose()?,
-        failed_owners: entry.failed_owners.map(read_failed_owners).transpose()?.unwrap_or_default(),
+        failed_owners: entry
+            .failed_owners
+            .map(read_failed_owners)
+            .transpose()?
+            .unwrap_or_default(),
         closure: entry.closure.map(records::read_closure),
     };
     Ok((read_name(entry.ip, "ip")?, state))
@@ -362,7 +472,9 @@ fn read_pause(pause: wire::SnapshotPause) -> Pause {
     }
 }
 
-fn write_announced((upstream, record): (&UpstreamName, &AnnouncedRecord)) -> wire::SnapshotAnnounced {
+fn write_announced(
+    (upstream, record): (&UpstreamName, &AnnouncedRecord),
+) -> wire::SnapshotAnnounced {
     wire::SnapshotAnnounced {
         upstream: write_name(upstream),
         address: write_address(record.address),
@@ -385,11 +497,17 @@ fn read_announced(
 }
 
 fn write_ticket_key(key: &TicketKey) -> wire::SnapshotTicketKey {
-    wire::SnapshotTicketKey { secret: key.secret.expose().to_vec(), since_ms: key.since.0 }
+    wire::SnapshotTicketKey {
+        secret: key.secret.expose().to_vec(),
+        since_ms: key.since.0,
+    }
 }
 
 fn read_ticket_key(key: wire::SnapshotTicketKey) -> Result<TicketKey, DecodeError> {
-    Ok(TicketKey { secret: read_secret(&key.secret)?, since: WallTime(key.since_ms) })
+    Ok(TicketKey {
+        secret: read_secret(&key.secret)?,
+        since: WallTime(key.since_ms),
+    })
 }
 
 fn write_earlier_spec(earlier: &EarlierSpec) -> wire::SnapshotEarlierSpec {

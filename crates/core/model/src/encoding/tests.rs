@@ -1,6 +1,8 @@
 //! Round trips, and inputs that must be rejected.
 
-use super::{DecodeError, decode_proposal, decode_state, drill, encode_proposal, encode_state, wire};
+use super::{
+    DecodeError, decode_proposal, decode_state, drill, encode_proposal, encode_state, wire,
+};
 use crate::{arbitrary, samples};
 use proptest::prelude::*;
 use prost::Message;
@@ -53,7 +55,10 @@ proptest! {
 
 /// A sample's message, changed, with the header of format 1.
 fn altered_proposal(name: &str, alter: impl FnOnce(&mut wire::LogProposal)) -> Vec<u8> {
-    let (_, proposal) = samples::proposals().into_iter().find(|(known, _)| *known == name).unwrap();
+    let (_, proposal) = samples::proposals()
+        .into_iter()
+        .find(|(known, _)| *known == name)
+        .unwrap();
     let mut message = wire::LogProposal::decode(&encode_proposal(&proposal)[4..]).unwrap();
     alter(&mut message);
     [b"tp\0\x01".to_vec(), message.encode_to_vec()].concat()
@@ -78,7 +83,9 @@ fn a_later_format_is_left_to_a_newer_program() {
         error.to_string(),
         "written by a newer version of twinsite (format 99): upgrade this node, then start it again"
     );
-    assert!(is_newer(&decode_state(&altered_state(|state| state.format = crate::Format::NEWEST.0 + 1))));
+    assert!(is_newer(&decode_state(&altered_state(|state| state
+        .format =
+        crate::Format::NEWEST.0 + 1))));
 }
 
 #[test]
@@ -104,8 +111,16 @@ fn an_unknown_choice_is_left_to_a_newer_program() {
             command.step = 99;
         }
     });
-    assert_eq!(decode_proposal(&bytes), Err(DecodeError::Newer { what: "Step 99".to_owned() }));
-    assert!(is_newer(&decode_state(&altered_state(|state| state.history[0].outcome = -3))));
+    assert_eq!(
+        decode_proposal(&bytes),
+        Err(DecodeError::Newer {
+            what: "Step 99".to_owned()
+        })
+    );
+    assert!(is_newer(&decode_state(&altered_state(|state| state
+        .history[0]
+        .outcome =
+        -3))));
 }
 
 #[test]
@@ -140,32 +155,73 @@ fn missing_required_fields_are_refused() {
 fn invalid_values_are_refused() {
     let invalid = |bytes: Vec<u8>| matches!(decode_state(&bytes), Err(DecodeError::Invalid { .. }));
     assert!(invalid(altered_state(|state| state.pins[0].room.push(0))));
-    assert!(invalid(altered_state(|state| state.announced[0].address = vec![1, 2, 3])));
-    assert!(invalid(altered_state(|state| "Not A Name".clone_into(&mut state.drains[0].upstream))));
+    assert!(invalid(altered_state(
+        |state| state.announced[0].address = vec![1, 2, 3]
+    )));
+    assert!(invalid(altered_state(
+        |state| "Not A Name".clone_into(&mut state.drains[0].upstream)
+    )));
     assert!(invalid(altered_state(|state| state.pins.swap(0, 1))));
     assert!(invalid(altered_state(|state| state.retired_nodes.push(9))));
     assert!(invalid(altered_state(|state| state.requests[0].id.clear())));
-    assert!(invalid(altered_state(|state| state.history[0].ended_ms = None)));
-    assert!(invalid(altered_state(|state| state.spec.as_mut().unwrap().json.truncate(10))));
+    assert!(invalid(altered_state(
+        |state| state.history[0].ended_ms = None
+    )));
+    assert!(invalid(altered_state(|state| state
+        .spec
+        .as_mut()
+        .unwrap()
+        .json
+        .truncate(10))));
     assert!(invalid(altered_state(|state| state.format = 0)));
-    assert!(invalid(altered_state(|state| state.floating_ips[0].errands = 1)), "format 1 has no errands");
+    assert!(
+        invalid(altered_state(|state| state.floating_ips[0].errands = 1)),
+        "format 1 has no errands"
+    );
     let call = altered_proposal("send-errand", |_| {}); // with the header of format 1
-    assert!(matches!(decode_proposal(&call), Err(DecodeError::Invalid { .. })));
+    assert!(matches!(
+        decode_proposal(&call),
+        Err(DecodeError::Invalid { .. })
+    ));
     let drill = altered_proposal("begin-drill", |_| {});
-    assert!(matches!(decode_proposal(&drill), Err(DecodeError::Invalid { .. })));
+    assert!(matches!(
+        decode_proposal(&drill),
+        Err(DecodeError::Invalid { .. })
+    ));
     let drill = drill::write(&samples::state_with_drill().drill.unwrap());
-    assert!(invalid(altered_state(|state| state.drill = Some(drill))), "format 1 has no drills");
+    assert!(
+        invalid(altered_state(|state| state.drill = Some(drill))),
+        "format 1 has no drills"
+    );
 }
 
 #[test]
 fn proposals_and_states_are_not_interchangeable() {
     let proposal = encode_proposal(&samples::proposals()[0].1);
     let state = encode_state(&samples::rich_state());
-    assert_eq!(decode_state(&proposal), Err(DecodeError::NotThis { expected: "a state" }));
-    assert_eq!(decode_proposal(&state), Err(DecodeError::NotThis { expected: "a proposal" }));
-    assert_eq!(decode_proposal(b"t"), Err(DecodeError::NotThis { expected: "a proposal" }));
+    assert_eq!(
+        decode_state(&proposal),
+        Err(DecodeError::NotThis {
+            expected: "a state"
+        })
+    );
+    assert_eq!(
+        decode_proposal(&state),
+        Err(DecodeError::NotThis {
+            expected: "a proposal"
+        })
+    );
+    assert_eq!(
+        decode_proposal(b"t"),
+        Err(DecodeError::NotThis {
+            expected: "a proposal"
+        })
+    );
     let zeros = vec![0; super::PROPOSAL_BYTES_MAX + 1];
-    assert!(matches!(decode_proposal(&zeros), Err(DecodeError::TooLarge { .. })));
+    assert!(matches!(
+        decode_proposal(&zeros),
+        Err(DecodeError::TooLarge { .. })
+    ));
 }
 
 /// A replicated specification stays readable even if current rules would reject it.

@@ -2,8 +2,8 @@
 
 use super::{spec, state_with_redis};
 use crate::acme::{
-    AcmeAccount, AcmeCommand, AcmeOrder, AcmeState, ChallengeResponse, HostNames, IssuedCertificate, KeyId,
-    ManagedCertificate, OrderFailure,
+    AcmeAccount, AcmeCommand, AcmeOrder, AcmeState, ChallengeResponse, HostNames,
+    IssuedCertificate, KeyId, ManagedCertificate, OrderFailure,
 };
 use crate::command::Command;
 use crate::format::Format;
@@ -31,7 +31,10 @@ certificate = [{ hosts = ["meet.example.org"] }]
 
 /// A specification with `[acme]`, whose first upstream is dynamic.
 pub(crate) fn spec_with_acme() -> ClusterSpec {
-    let mut spec = ClusterSpec { acme: Some(toml::from_str(ACME).unwrap()), ..spec() };
+    let mut spec = ClusterSpec {
+        acme: Some(toml::from_str(ACME).unwrap()),
+        ..spec()
+    };
     (spec.upstreams[0].address, spec.upstreams[0].dynamic) = ("app:3000".to_owned(), true);
     spec
 }
@@ -95,21 +98,51 @@ fn account() -> AcmeAccount {
 }
 
 fn addresses() -> BTreeSet<IpAddr> {
-    ["10.1.0.7", "fd00::7"].map(|address| address.parse().unwrap()).into()
+    ["10.1.0.7", "fd00::7"]
+        .map(|address| address.parse().unwrap())
+        .into()
 }
 
 pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
     let (issuer, upstream) = (NodeId(1), spec().upstreams[0].name.clone());
-    let certificate = Arc::new(IssuedCertificate { authority: None, ..issued_certificate(5) });
+    let certificate = Arc::new(IssuedCertificate {
+        authority: None,
+        ..issued_certificate(5)
+    });
     let acme = [
-        ("appoint-issuer", AcmeCommand::AppointIssuer { node: issuer }),
+        (
+            "appoint-issuer",
+            AcmeCommand::AppointIssuer { node: issuer },
+        ),
         (
             "set-account",
-            AcmeCommand::SetAccount { issuer, authority: AUTHORITY.to_owned(), account: Some(account()) },
+            AcmeCommand::SetAccount {
+                issuer,
+                authority: AUTHORITY.to_owned(),
+                account: Some(account()),
+            },
         ),
-        ("update-certificate", AcmeCommand::Update { issuer, hosts: hosts(), record: record() }),
-        ("renew-certificate", AcmeCommand::Renew { certificates: [hosts()].into() }),
-        ("import-certificate", AcmeCommand::Import { hosts: hosts(), certificate }),
+        (
+            "update-certificate",
+            AcmeCommand::Update {
+                issuer,
+                hosts: hosts(),
+                record: record(),
+            },
+        ),
+        (
+            "renew-certificate",
+            AcmeCommand::Renew {
+                certificates: [hosts()].into(),
+            },
+        ),
+        (
+            "import-certificate",
+            AcmeCommand::Import {
+                hosts: hosts(),
+                certificate,
+            },
+        ),
         (
             "set-authority-error",
             AcmeCommand::SetAuthorityError {
@@ -120,11 +153,30 @@ pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
         ),
     ];
     let others = [
-        ("apply-spec-acme", Command::ApplySpec { spec: Arc::new(spec_with_acme()) }),
-        ("apply-spec-rewrites", Command::ApplySpec { spec: Arc::new(super::spec_with_rewrites()) }),
-        ("set-upstream-addresses", Command::SetUpstreamAddresses { upstream, addresses: addresses() }),
+        (
+            "apply-spec-acme",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_acme()),
+            },
+        ),
+        (
+            "apply-spec-rewrites",
+            Command::ApplySpec {
+                spec: Arc::new(super::spec_with_rewrites()),
+            },
+        ),
+        (
+            "set-upstream-addresses",
+            Command::SetUpstreamAddresses {
+                upstream,
+                addresses: addresses(),
+            },
+        ),
     ];
-    acme.map(|(name, command)| (name, Command::Acme(command))).into_iter().chain(others).collect()
+    acme.map(|(name, command)| (name, Command::Acme(command)))
+        .into_iter()
+        .chain(others)
+        .collect()
 }
 
 /// A state with a managed certificate and a resolved upstream, in the first format that has them.
@@ -136,7 +188,12 @@ pub(crate) fn state_with_acme() -> State {
         authority_errors: BTreeMap::new(),
     };
     let resolved = BTreeMap::from([(spec().upstreams[0].name.clone(), addresses())]);
-    let mut state = State { format: Format::WEB, acme, resolved, ..state_with_redis() };
+    let mut state = State {
+        format: Format::WEB,
+        acme,
+        resolved,
+        ..state_with_redis()
+    };
     state.set_spec(Arc::new(spec_with_acme()));
     state
 }

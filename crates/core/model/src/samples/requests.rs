@@ -16,54 +16,91 @@ use std::sync::Arc;
 use std::time::Duration;
 
 fn request() -> RequestId {
-    RequestId::new("4d1e").unwrap().with_digest(Some(CallDigest::of("admin anna", "Resume", b"")))
+    RequestId::new("4d1e")
+        .unwrap()
+        .with_digest(Some(CallDigest::of("admin anna", "Resume", b"")))
 }
 
 fn objects() -> [(StateObject, Revision); 2] {
     [
-        (StateObject::FloatingIp(spec().floating_ips[0].name.clone()), Revision(31)),
-        (StateObject::Upstream(spec().upstreams[0].name.clone()), Revision(32)),
+        (
+            StateObject::FloatingIp(spec().floating_ips[0].name.clone()),
+            Revision(31),
+        ),
+        (
+            StateObject::Upstream(spec().upstreams[0].name.clone()),
+            Revision(32),
+        ),
     ]
 }
 
 pub(crate) fn conditional_proposal() -> Proposal {
-    let objects = objects().into_iter().chain([(StateObject::Spec, Revision(1))]);
+    let objects = objects()
+        .into_iter()
+        .chain([(StateObject::Spec, Revision(1))]);
     Proposal {
         request: Some(request()),
-        preconditions: objects.map(|(object, revision)| Precondition { object, revision }).collect(),
-        ..Proposal::by_controller(WallTime(1_800_000_000_000), Command::Resume { expired: false })
+        preconditions: objects
+            .map(|(object, revision)| Precondition { object, revision })
+            .collect(),
+        ..Proposal::by_controller(
+            WallTime(1_800_000_000_000),
+            Command::Resume { expired: false },
+        )
     }
 }
 
 pub(crate) fn state_with_object_revisions() -> State {
-    let mut state =
-        State { format: Format::API, object_revisions: objects().into_iter().collect(), ..state_with_acme() };
+    let mut state = State {
+        format: Format::API,
+        object_revisions: objects().into_iter().collect(),
+        ..state_with_acme()
+    };
     Arc::make_mut(&mut state.requests).push_back((request(), Revision(41)));
     state
 }
 
 pub(crate) fn state_of_format_13() -> State {
-    State { format: Format::SCALE, ..state_with_object_revisions() }
+    State {
+        format: Format::SCALE,
+        ..state_with_object_revisions()
+    }
 }
 
 /// A state whose time was corrected twice.
 pub(crate) fn state_with_corrected_clock() -> State {
-    State { format: Format::FOUNDING, clock_corrections: 2, ..state_of_format_13() }
+    State {
+        format: Format::FOUNDING,
+        clock_corrections: 2,
+        ..state_of_format_13()
+    }
 }
 
 /// A state with the name of a removed node, and a move whose detection took time.
 pub(crate) fn state_with_records() -> State {
-    let mut state = State { format: Format::RECORDS, ..state_with_corrected_clock() };
-    state.retired_names.insert(NodeId(9), "gra-9".parse().unwrap());
+    let mut state = State {
+        format: Format::RECORDS,
+        ..state_with_corrected_clock()
+    };
+    state
+        .retired_names
+        .insert(NodeId(9), "gra-9".parse().unwrap());
     Arc::make_mut(&mut state.history[0]).detection = Duration::from_millis(3_104);
     state
 }
 
 /// A state after a withdrawal in [`Format::EXCLUSIONS`].
 pub(crate) fn state_with_exposed_account() -> State {
-    let mut state = State { format: Format::EXCLUSIONS, ..state_with_records() };
+    let mut state = State {
+        format: Format::EXCLUSIONS,
+        ..state_with_records()
+    };
     assert!(!state.acme.accounts.is_empty());
-    state.acme.accounts.values_mut().for_each(|account| account.is_key_exposed = true);
+    state
+        .acme
+        .accounts
+        .values_mut()
+        .for_each(|account| account.is_key_exposed = true);
     state
 }
 
@@ -71,7 +108,9 @@ pub(crate) fn state_with_exposed_account() -> State {
 pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
     let mut spec = spec();
     spec.media.enabled = false;
-    spec.sites.iter_mut().for_each(|site| (site.announced_ip, site.announce) = (None, AnnounceMode::Site));
+    spec.sites
+        .iter_mut()
+        .for_each(|site| (site.announced_ip, site.announce) = (None, AnnounceMode::Site));
     let begin = Command::BeginOperation {
         ip: "public".parse().unwrap(),
         kind: OperationKind::Failover,
@@ -84,7 +123,12 @@ pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
         detection: Duration::from_millis(3_104),
     };
     [
-        ("apply-spec-without-media", Command::ApplySpec { spec: Arc::new(spec) }),
+        (
+            "apply-spec-without-media",
+            Command::ApplySpec {
+                spec: Arc::new(spec),
+            },
+        ),
         ("begin-after-detection", begin),
     ]
 }
@@ -123,18 +167,33 @@ pub(crate) fn state_with_outages() -> State {
         outcome: Some(TrialOutcome::Undone),
         failure: "no upstream is healthy".to_owned(),
     };
-    let outages = OutageLog { since: WallTime(500), entries: Arc::new(outages().into()) };
-    let mut state = State { outages, trial: Some(trial), ..state_with_exposed_account() };
+    let outages = OutageLog {
+        since: WallTime(500),
+        entries: Arc::new(outages().into()),
+    };
+    let mut state = State {
+        outages,
+        trial: Some(trial),
+        ..state_with_exposed_account()
+    };
     let why = "sbg-1 reaches no instance at gra".to_owned();
-    let closure =
-        Closure { since: WallTime(700), ended: Some(WallTime(900)), why, is_manual: true, repeats: 2 };
+    let closure = Closure {
+        since: WallTime(700),
+        ended: Some(WallTime(900)),
+        why,
+        is_manual: true,
+        repeats: 2,
+    };
     state.floating_ips[&spec().floating_ips[0].name].closure = Some(closure);
     state
 }
 
 fn spec_with_entrance() -> crate::ClusterSpec {
     let mut spec = spec();
-    let (first, node) = (spec.floating_ips[0].name.clone(), spec.nodes[0].name.clone());
+    let (first, node) = (
+        spec.floating_ips[0].name.clone(),
+        spec.nodes[0].name.clone(),
+    );
     let second = &mut spec.floating_ips[1];
     (second.joins, second.node, second.provider) =
         (Some(first), Some(node), crate::spec::ProviderKind::Fixed);
@@ -162,17 +221,65 @@ fn spec_with_tcp_route() -> crate::ClusterSpec {
 /// The commands for outages, trials, second entrances, TCP routes and the profile `region`.
 pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 9] {
     let failure = Some("no upstream is healthy".to_owned());
-    let region = crate::ClusterSpec { profile: crate::Profile::Region, ..spec() };
-    let (ip, why) = (spec().floating_ips[0].name.clone(), "maintenance".to_owned());
+    let region = crate::ClusterSpec {
+        profile: crate::Profile::Region,
+        ..spec()
+    };
+    let (ip, why) = (
+        spec().floating_ips[0].name.clone(),
+        "maintenance".to_owned(),
+    );
     [
-        ("record-outages", Command::RecordOutages { outages: outages() }),
-        ("try-spec", Command::TrySpec { spec: Arc::new(spec()), duration: Duration::from_mins(2) }),
-        ("close-entrance", Command::CloseEntrance { ip: ip.clone(), why: why.clone(), is_manual: true }),
-        ("apply-entrance", Command::ApplySpec { spec: Arc::new(spec_with_entrance()) }),
-        ("apply-tcp-route", Command::ApplySpec { spec: Arc::new(spec_with_tcp_route()) }),
-        ("apply-region", Command::ApplySpec { spec: Arc::new(region) }),
-        ("forget-longer-leases", Command::ForgetLongerLeases { spec_changed: Revision(40) }),
+        (
+            "record-outages",
+            Command::RecordOutages { outages: outages() },
+        ),
+        (
+            "try-spec",
+            Command::TrySpec {
+                spec: Arc::new(spec()),
+                duration: Duration::from_mins(2),
+            },
+        ),
+        (
+            "close-entrance",
+            Command::CloseEntrance {
+                ip: ip.clone(),
+                why: why.clone(),
+                is_manual: true,
+            },
+        ),
+        (
+            "apply-entrance",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_entrance()),
+            },
+        ),
+        (
+            "apply-tcp-route",
+            Command::ApplySpec {
+                spec: Arc::new(spec_with_tcp_route()),
+            },
+        ),
+        (
+            "apply-region",
+            Command::ApplySpec {
+                spec: Arc::new(region),
+            },
+        ),
+        (
+            "forget-longer-leases",
+            Command::ForgetLongerLeases {
+                spec_changed: Revision(40),
+            },
+        ),
         ("open-entrance", Command::OpenEntrance { ip, why }),
-        ("end-trial", Command::EndTrial { trial: Revision(40), failure }),
+        (
+            "end-trial",
+            Command::EndTrial {
+                trial: Revision(40),
+                failure,
+            },
+        ),
     ]
 }

@@ -6,7 +6,8 @@ use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::format::Format;
 use crate::ids::FloatingIpName;
 use crate::ids::{
-    DrillId, Epoch, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, RoomKey, Token,
+    DrillId, Epoch, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision,
+    RoomKey, Token,
 };
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
@@ -22,8 +23,8 @@ use crate::state::provider_call::ProviderCall;
 use crate::state::shared_map::{SharedMap, change_all};
 use crate::state::ticket_keys::{TicketKey, TicketSecret};
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
-    State, Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause,
+    Pin, State, Verdict, VerdictRecord,
 };
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
@@ -64,7 +65,12 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
                 finished: Some((at(1), StepResult::Done)),
                 detail: "operator".to_owned(),
             },
-            StepRecord { step: Step::Drain, started: at(2), finished: None, detail: String::new() },
+            StepRecord {
+                step: Step::Drain,
+                started: at(2),
+                finished: None,
+                detail: String::new(),
+            },
         ],
         ended: ended.map(|outcome| (at(900), outcome)),
     }
@@ -83,8 +89,11 @@ pub(crate) fn rich_state() -> State {
         since: WallTime(1_800_000_000_000),
         evidence: vec!["gra-1: 200 in 2 ms".to_owned()],
     };
-    let drain =
-        Drain { since: WallTime(1_800_000_000_100), by: "anna".to_owned(), deadline: Some(WallTime(9)) };
+    let drain = Drain {
+        since: WallTime(1_800_000_000_100),
+        by: "anna".to_owned(),
+        deadline: Some(WallTime(9)),
+    };
     let moving = FloatingIpState {
         epoch: Epoch(6),
         owner: Some(owner(1, 6)),
@@ -130,7 +139,10 @@ pub(crate) fn rich_state() -> State {
             by: "anna".to_owned(),
             reason: "kernel update".to_owned(),
         }),
-        automatic_failovers: VecDeque::from([WallTime(1_799_999_000_000), WallTime(1_799_999_500_000)]),
+        automatic_failovers: VecDeque::from([
+            WallTime(1_799_999_000_000),
+            WallTime(1_799_999_500_000),
+        ]),
         lost_incarnations: BTreeMap::new(),
         history: VecDeque::from([
             Arc::new(operation(30, Some(Outcome::Aborted))),
@@ -141,7 +153,10 @@ pub(crate) fn rich_state() -> State {
             token: Token::new(2, 12),
             pins: SharedMap::from_iter([(RoomKey([1; 16]), pin.clone()), (RoomKey([2; 16]), pin)]),
         },
-        requests: Arc::new(VecDeque::from([(RequestId::new("4d1c").unwrap(), Revision(40))])),
+        requests: Arc::new(VecDeque::from([(
+            RequestId::new("4d1c").unwrap(),
+            Revision(40),
+        )])),
         drill: None,
         drills: VecDeque::new(),
         ticket_keys: VecDeque::new(),
@@ -177,7 +192,10 @@ pub(crate) fn state_with_redis() -> State {
         by: "controller".to_owned(),
         began: at(50),
         ended: at(100),
-        loss: Some(RedisLoss { last: Some(Duration::from_millis(140)), bytes: 1_200 }),
+        loss: Some(RedisLoss {
+            last: Some(Duration::from_millis(140)),
+            bytes: 1_200,
+        }),
     };
     State {
         spec: Some(Arc::new(spec_with_redis())),
@@ -187,22 +205,38 @@ pub(crate) fn state_with_redis() -> State {
             switch: Some(switch),
             moves: VecDeque::from([earlier]),
         },
-        ..State { format: Format::REDIS, ..state_with_edge() }
+        ..State {
+            format: Format::REDIS,
+            ..state_with_edge()
+        }
     }
 }
 
 /// A state with a pending specification, a failed owner and a lost incarnation, in the first format that has them.
 pub(crate) fn state_with_pending_spec() -> State {
-    let mut state = State { format: Format::AVAILABILITY, ..state_with_redis() };
+    let mut state = State {
+        format: Format::AVAILABILITY,
+        ..state_with_redis()
+    };
     let mut wanted = spec_with_redis();
     wanted.floating_ips.remove(0);
     state.pending_spec = Some(Arc::new(wanted));
     state.spec_settled = Revision(40);
     let at = WallTime(1_800_000_000_700);
-    state.lost_incarnations.insert(NodeId(1), LostIncarnation { incarnation: Incarnation(11), at });
+    state.lost_incarnations.insert(
+        NodeId(1),
+        LostIncarnation {
+            incarnation: Incarnation(11),
+            at,
+        },
+    );
     change_all(&mut state.floating_ips, |ip| {
         let incarnations = BTreeMap::from([(NodeId(1), Incarnation(11))]);
-        ip.failed_owners = FailedOwners { incarnations, rounds: 1, last: at };
+        ip.failed_owners = FailedOwners {
+            incarnations,
+            rounds: 1,
+            last: at,
+        };
     });
     state
 }
@@ -216,15 +250,24 @@ pub(crate) fn state_with_withdrawn_certificate() -> State {
     };
     State {
         withdrawn_certificates: BTreeMap::from([("a3f00b1".parse().unwrap(), withdrawal)]),
-        ..State { format: Format::AVAILABILITY, ..state_with_redis() }
+        ..State {
+            format: Format::AVAILABILITY,
+            ..state_with_redis()
+        }
     }
 }
 
 /// A state with TLS session ticket keys and an earlier specification, in the first format that has them.
 pub(crate) fn state_with_edge() -> State {
-    let mut state = State { format: Format::EDGE, ..rich_state() };
+    let mut state = State {
+        format: Format::EDGE,
+        ..rich_state()
+    };
     state.spec = Some(Arc::new(spec_with_edge()));
-    let key = |byte, since| TicketKey { secret: TicketSecret::new([byte; 32]), since: WallTime(since) };
+    let key = |byte, since| TicketKey {
+        secret: TicketSecret::new([byte; 32]),
+        since: WallTime(since),
+    };
     state.ticket_keys = VecDeque::from([key(1, 1_799_950_000_000), key(2, 1_800_000_000_000)]);
     state.earlier_specs.push_back(EarlierSpec {
         revision: Revision(17),
@@ -239,20 +282,31 @@ pub(crate) fn state_with_edge() -> State {
 pub(crate) fn state_with_media() -> State {
     State {
         spec: Some(Arc::new(spec_with_media())),
-        ..State { format: Format::TWO_SITES, ..state_with_edge() }
+        ..State {
+            format: Format::TWO_SITES,
+            ..state_with_edge()
+        }
     }
 }
 
 /// A state whose rooms record their placement revision, in the first format that has it.
 pub(crate) fn state_with_places() -> State {
-    let mut state = State { format: Format::PLACES, ..rich_state() };
-    change_all(&mut state.sessions.pins, |pin| pin.placed = Some(Revision(41)));
+    let mut state = State {
+        format: Format::PLACES,
+        ..rich_state()
+    };
+    change_all(&mut state.sessions.pins, |pin| {
+        pin.placed = Some(Revision(41))
+    });
     state
 }
 
 /// A state with a running and a finished drill, in the first format that has them.
 pub(crate) fn state_with_drill() -> State {
-    let mut state = State { format: Format::DRILLS, ..rich_state() };
+    let mut state = State {
+        format: Format::DRILLS,
+        ..rich_state()
+    };
     state.spec = Some(Arc::new(spec_with_windows()));
     state.drill = Some(RunningDrill {
         id: DrillId(50),
@@ -262,7 +316,10 @@ pub(crate) fn state_with_drill() -> State {
         incarnation: Incarnation(33),
         since: WallTime(1_800_000_000_900),
         until: WallTime(1_800_000_060_900),
-        stop: Some(DrillStop { by: "operator bob".to_owned(), reason: "a big meeting begins".to_owned() }),
+        stop: Some(DrillStop {
+            by: "operator bob".to_owned(),
+            reason: "a big meeting begins".to_owned(),
+        }),
     });
     state.drills.push_back(DrillRecord {
         id: DrillId(20),
@@ -279,11 +336,17 @@ pub(crate) fn state_with_drill() -> State {
 
 /// A state with a provider call in progress, in the first format that has them.
 pub(crate) fn state_with_provider_call() -> State {
-    let mut state = State { format: Format::PROVIDER_CALLS, ..rich_state() };
+    let mut state = State {
+        format: Format::PROVIDER_CALLS,
+        ..rich_state()
+    };
     let mut spec = spec();
     spec.floating_ips[0].provider = ProviderKind::Ovh;
     state.spec = Some(Arc::new(spec));
-    if let Some(ip) = state.floating_ips.get_mut(&"public".parse::<FloatingIpName>().unwrap()) {
+    if let Some(ip) = state
+        .floating_ips
+        .get_mut(&"public".parse::<FloatingIpName>().unwrap())
+    {
         ip.last_call = ProviderCallId(3);
         ip.call = Some(ProviderCall {
             id: ProviderCallId(3),
@@ -302,7 +365,10 @@ pub(crate) fn state_with_provider_call() -> State {
 /// A state that once had a longer lease than now, with a move after a graceful stop.
 pub(crate) fn state_with_longer_lease() -> State {
     let mut state = rich_state();
-    state.longest = LeaseBound { lease: Duration::from_secs(3), wait: Duration::from_millis(3_107) };
+    state.longest = LeaseBound {
+        lease: Duration::from_secs(3),
+        wait: Duration::from_millis(3_107),
+    };
     if let Some(last) = state.history.back_mut() {
         Arc::make_mut(last).reason = Reason::OwnerStopped;
     }

@@ -48,7 +48,12 @@ hide = [".git", "/private"]
 
 /// A specification whose routes use every key of format 11.
 pub(crate) fn spec_with_rewrites() -> ClusterSpec {
-    ClusterSpec { routes: [PROXIED, FILES].map(|route| toml::from_str(route).unwrap()).into(), ..spec() }
+    ClusterSpec {
+        routes: [PROXIED, FILES]
+            .map(|route| toml::from_str(route).unwrap())
+            .into(),
+        ..spec()
+    }
 }
 
 const PROTECTED: &str = r#"
@@ -63,7 +68,10 @@ error_pages = [
 
 /// A specification that uses every key of format 15.
 pub(crate) fn spec_with_passwords() -> ClusterSpec {
-    let mut spec = ClusterSpec { routes: vec![toml::from_str(PROTECTED).unwrap()], ..spec() };
+    let mut spec = ClusterSpec {
+        routes: vec![toml::from_str(PROTECTED).unwrap()],
+        ..spec()
+    };
     spec.upstreams[0].connections_max = Some(100);
     spec.upstreams[0].keep_alive_timeout = Some(HumanDuration(std::time::Duration::from_secs(1)));
     spec.upstreams[0].proxy_protocol = Some(ProxyProtocol::V1);

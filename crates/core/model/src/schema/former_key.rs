@@ -10,7 +10,12 @@ pub(crate) struct FormerKey {
 
 impl schemars::transform::Transform for FormerKey {
     fn transform(&mut self, schema: &mut Schema) {
-        let Some(keys) = schema.get_mut("properties").and_then(|keys| keys.as_object_mut()) else { return };
+        let Some(keys) = schema
+            .get_mut("properties")
+            .and_then(|keys| keys.as_object_mut())
+        else {
+            return;
+        };
         if let Some(mut key) = keys.get(self.current).cloned() {
             key["description"] = format!("The former name of `{}`.", self.current).into();
             key["deprecated"] = true.into();

@@ -166,7 +166,9 @@ impl AcmeSpec {
             profile: self.profile.clone(),
             external_account: self.external_account.clone(),
         };
-        std::iter::once(preferred).chain(self.fallback.clone()).collect()
+        std::iter::once(preferred)
+            .chain(self.fallback.clone())
+            .collect()
     }
 
     /// Returns the challenge types for a certificate. The list is never empty.
@@ -195,19 +197,36 @@ impl ClusterSpec {
     /// Returns the certificates that the cluster orders. By default each host name has its own, so that a wrong
     /// DNS record affects no other name.
     pub fn acme_certificates(&self) -> BTreeSet<HostNames> {
-        let Some(acme) = &self.acme else { return BTreeSet::new() };
+        let Some(acme) = &self.acme else {
+            return BTreeSet::new();
+        };
         if !acme.certificates.is_empty() {
-            return acme.certificates.iter().map(|certificate| HostNames::new(&certificate.hosts)).collect();
+            return acme
+                .certificates
+                .iter()
+                .map(|certificate| HostNames::new(&certificate.hosts))
+                .collect();
         }
         let can_order =
             |host: &&String| is_public_host(host) && (acme.dns.is_some() || !host.starts_with('*'));
-        self.https_hosts().filter(can_order).map(|host| HostNames::new([host])).collect()
+        self.https_hosts()
+            .filter(can_order)
+            .map(|host| HostNames::new([host]))
+            .collect()
     }
 
     /// Returns the host names of all routes for which the nodes need a certificate.
     pub(super) fn https_hosts(&self) -> impl Iterator<Item = &String> {
-        let routes = self.routes.iter().filter(|route| route.matches.scheme != Some(Scheme::Http));
-        let terminated = self.tcp_routes.iter().filter(|route| route.tls == Some(super::TlsMode::Terminate));
-        routes.flat_map(|route| &route.hosts).chain(terminated.flat_map(|route| &route.server_names))
+        let routes = self
+            .routes
+            .iter()
+            .filter(|route| route.matches.scheme != Some(Scheme::Http));
+        let terminated = self
+            .tcp_routes
+            .iter()
+            .filter(|route| route.tls == Some(super::TlsMode::Terminate));
+        routes
+            .flat_map(|route| &route.hosts)
+            .chain(terminated.flat_map(|route| &route.server_names))
     }
 }

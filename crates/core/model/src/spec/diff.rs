@@ -42,11 +42,17 @@ fn compare(key: &str, before: Option<&Value>, after: Option<&Value>, found: &mut
         (Some(before), Some(after)) if before == after => {}
         (Some(Value::Object(before)), Some(Value::Object(after))) => {
             for name in keys(before, after) {
-                let inner = if key.is_empty() { name.clone() } else { format!("{key}.{name}") };
+                let inner = if key.is_empty() {
+                    name.clone()
+                } else {
+                    format!("{key}.{name}")
+                };
                 compare(&inner, before.get(&name), after.get(&name), found);
             }
         }
-        (Some(Value::Array(before)), Some(Value::Array(after))) if are_named(before) && are_named(after) => {
+        (Some(Value::Array(before)), Some(Value::Array(after)))
+            if are_named(before) && are_named(after) =>
+        {
             compare_named(key, before, after, found);
         }
         _ => found.push(Change {
@@ -72,16 +78,27 @@ fn are_named(values: &[Value]) -> bool {
 
 /// Returns the first item with each name.
 fn by_name(list: &[Value]) -> BTreeMap<Option<&str>, &Value> {
-    list.iter().rev().map(|value| (name(value), value)).collect()
+    list.iter()
+        .rev()
+        .map(|value| (name(value), value))
+        .collect()
 }
 
 fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<Change>) {
     let (old_items, new_items) = (by_name(before), by_name(after));
     let label = |value: &Value| format!("{key} ({})", name(value).unwrap_or_default());
     for value in before {
-        compare(&label(value), Some(value), new_items.get(&name(value)).copied(), found);
+        compare(
+            &label(value),
+            Some(value),
+            new_items.get(&name(value)).copied(),
+            found,
+        );
     }
-    for value in after.iter().filter(|value| !old_items.contains_key(&name(value))) {
+    for value in after
+        .iter()
+        .filter(|value| !old_items.contains_key(&name(value)))
+    {
         compare(&label(value), None, Some(value), found);
     }
     let order = |list: &[Value], other: &BTreeMap<Option<&str>, &Value>| -> Vec<String> {
@@ -91,7 +108,11 @@ fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<C
     let (former, new) = (order(before, &new_items), order(after, &old_items));
     if former != new {
         let order = |names: Vec<String>| Some(names.join(", "));
-        found.push(Change { key: format!("{key}: order"), before: order(former), after: order(new) });
+        found.push(Change {
+            key: format!("{key}: order"),
+            before: order(former),
+            after: order(new),
+        });
     }
 }
 
@@ -104,7 +125,10 @@ mod tests {
     fn diff_lines(change: impl FnOnce(&mut ClusterSpec)) -> Vec<String> {
         let (former, mut new) = (sound_spec(), sound_spec());
         change(&mut new);
-        changes(&former, &new).iter().map(ToString::to_string).collect()
+        changes(&former, &new)
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]
@@ -119,7 +143,10 @@ mod tests {
                 spec.routes[1].balance = Balance::First;
                 spec.health.rise = 7;
             }),
-            ["~ health.rise: 2 -> 7", "~ route (static).balance: \"round_robin\" -> \"first\""]
+            [
+                "~ health.rise: 2 -> 7",
+                "~ route (static).balance: \"round_robin\" -> \"first\""
+            ]
         );
         assert_eq!(
             diff_lines(|spec| spec.routes[0].room_query = None),
@@ -138,13 +165,19 @@ mod tests {
             spec.upstreams.insert(0, more);
         });
         assert_eq!(lines.len(), 1, "{lines:?}");
-        assert!(lines[0].starts_with("+ upstream (gra-meet-9): {"), "{lines:?}");
+        assert!(
+            lines[0].starts_with("+ upstream (gra-meet-9): {"),
+            "{lines:?}"
+        );
     }
 
     #[test]
     fn another_order_is_a_change_too() {
         let lines = diff_lines(|spec| spec.routes.swap(0, 1));
         assert_eq!(lines.len(), 1, "{lines:?}");
-        assert!(lines[0].starts_with("~ route: order: signalling, static"), "{lines:?}");
+        assert!(
+            lines[0].starts_with("~ route: order: signalling, static"),
+            "{lines:?}"
+        );
     }
 }

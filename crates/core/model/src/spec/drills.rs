@@ -23,7 +23,10 @@ pub struct DrillsSpec {
 
 impl Default for DrillsSpec {
     fn default() -> Self {
-        Self { allowed: true, blocked: Vec::new() }
+        Self {
+            allowed: true,
+            blocked: Vec::new(),
+        }
     }
 }
 
@@ -59,10 +62,12 @@ impl BlockedWindow {
         // Yesterday's window may reach into today. One week is enough, because it covers every weekday.
         let first = (from / DAY_MINUTES).saturating_sub(1);
         let last = (to / DAY_MINUTES).min(first + 8);
-        (first..=last).filter(|day| self.begins_on(*day)).any(|day| {
-            let begins = day * DAY_MINUTES + u64::from(self.from.0);
-            begins <= to && from < begins + self.length()
-        })
+        (first..=last)
+            .filter(|day| self.begins_on(*day))
+            .any(|day| {
+                let begins = day * DAY_MINUTES + u64::from(self.from.0);
+                begins <= to && from < begins + self.length()
+            })
     }
 
     fn begins_on(&self, day: u64) -> bool {
@@ -74,7 +79,11 @@ impl BlockedWindow {
     /// Returns the window's length in minutes.
     fn length(&self) -> u64 {
         let (from, to) = (u64::from(self.from.0), u64::from(self.to.0));
-        if to > from { to - from } else { to + DAY_MINUTES - from }
+        if to > from {
+            to - from
+        } else {
+            to + DAY_MINUTES - from
+        }
     }
 }
 
@@ -117,7 +126,15 @@ pub enum Day {
 
 impl Day {
     /// The days of a week in their order.
-    pub const ALL: [Self; 7] = [Self::Mon, Self::Tue, Self::Wed, Self::Thu, Self::Fri, Self::Sat, Self::Sun];
+    pub const ALL: [Self; 7] = [
+        Self::Mon,
+        Self::Tue,
+        Self::Wed,
+        Self::Thu,
+        Self::Fri,
+        Self::Sat,
+        Self::Sun,
+    ];
 
     /// Returns the name used in the file.
     pub const fn as_str(self) -> &'static str {
@@ -149,7 +166,9 @@ impl FromStr for DayTime {
             let digits = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
             digits.then(|| text.parse::<u16>().ok()).flatten()
         };
-        let parts = text.split_once(':').and_then(|(hour, minute)| Some((number(hour)?, number(minute)?)));
+        let parts = text
+            .split_once(':')
+            .and_then(|(hour, minute)| Some((number(hour)?, number(minute)?)));
         match parts {
             Some((hour, minute)) if (hour < 24 && minute < 60) || (hour, minute) == (24, 0) => {
                 Ok(Self(hour * 60 + minute))
@@ -173,7 +192,9 @@ impl Serialize for DayTime {
 
 impl<'de> Deserialize<'de> for DayTime {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(de::Error::custom)
     }
 }
 
@@ -190,18 +211,36 @@ mod tests {
     }
 
     fn window(days: &[Day], from: &str, to: &str) -> BlockedWindow {
-        BlockedWindow { days: days.to_vec(), from: from.parse().unwrap(), to: to.parse().unwrap() }
+        BlockedWindow {
+            days: days.to_vec(),
+            from: from.parse().unwrap(),
+            to: to.parse().unwrap(),
+        }
     }
 
     #[test]
     fn the_day_is_the_right_one() {
         assert_eq!(at(0, "00:00").to_string(), "2026-07-01T00:00:00.000Z");
         let noon = |days| (at(days, "12:00"), at(days, "12:00"));
-        for (days, day) in [(0, Day::Wed), (1, Day::Thu), (4, Day::Sun), (5, Day::Mon), (6, Day::Tue)] {
+        for (days, day) in [
+            (0, Day::Wed),
+            (1, Day::Thu),
+            (4, Day::Sun),
+            (5, Day::Mon),
+            (6, Day::Tue),
+        ] {
             let (from, to) = noon(days);
-            assert!(window(&[day], "08:00", "18:00").touches(from, to), "{}", day.as_str());
+            assert!(
+                window(&[day], "08:00", "18:00").touches(from, to),
+                "{}",
+                day.as_str()
+            );
             let others: Vec<_> = Day::ALL.into_iter().filter(|other| *other != day).collect();
-            assert!(!window(&others, "08:00", "18:00").touches(from, to), "{}", day.as_str());
+            assert!(
+                !window(&others, "08:00", "18:00").touches(from, to),
+                "{}",
+                day.as_str()
+            );
         }
     }
 
@@ -215,9 +254,16 @@ mod tests {
             ("18:00", "20:00", false),
             ("07:00", "19:00", true),
         ] {
-            assert_eq!(working.touches(at(0, from), at(0, to)), blocked, "{from}-{to}");
+            assert_eq!(
+                working.touches(at(0, from), at(0, to)),
+                blocked,
+                "{from}-{to}"
+            );
         }
-        assert!(!working.touches(at(1, "09:00"), at(1, "10:00")), "not on Thursdays");
+        assert!(
+            !working.touches(at(1, "09:00"), at(1, "10:00")),
+            "not on Thursdays"
+        );
     }
 
     #[test]
@@ -228,13 +274,24 @@ mod tests {
         assert!(night.touches(at(1, "01:59"), at(1, "03:00")));
         assert!(!night.touches(at(1, "02:00"), at(1, "21:59")));
         assert!(window(&[], "00:00", "24:00").touches(at(3, "13:00"), at(3, "13:00")));
-        assert!(window(&[], "12:00", "12:00").touches(at(3, "03:00"), at(3, "03:00")), "a whole day");
+        assert!(
+            window(&[], "12:00", "12:00").touches(at(3, "03:00"), at(3, "03:00")),
+            "a whole day"
+        );
     }
 
     #[test]
     fn nonsense_is_refused_with_a_remedy() {
-        for bad in ["", "8:00", "08:60", "24:01", "25:00", "08", "+8:00", "08:0a"] {
-            assert!(bad.parse::<DayTime>().unwrap_err().to_string().contains("08:00"), "{bad}");
+        for bad in [
+            "", "8:00", "08:60", "24:01", "25:00", "08", "+8:00", "08:0a",
+        ] {
+            assert!(
+                bad.parse::<DayTime>()
+                    .unwrap_err()
+                    .to_string()
+                    .contains("08:00"),
+                "{bad}"
+            );
         }
         assert_eq!("24:00".parse::<DayTime>().unwrap().to_string(), "24:00");
     }

@@ -18,7 +18,10 @@ impl UpstreamSpec {
     pub fn stands_for(&self, name: &str) -> bool {
         let is_replica = |prefix: &str| {
             name.strip_prefix(prefix).is_some_and(|rest| {
-                rest.starts_with('-') && rest.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+                rest.starts_with('-')
+                    && rest
+                        .bytes()
+                        .all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
             })
         };
         let own = self.name.as_str();
@@ -36,7 +39,10 @@ impl UpstreamSpec {
             replica.tls.name.get_or_insert_with(|| host.to_owned());
         }
         if spec.health.host.is_none() {
-            replica.health.host.get_or_insert_with(|| self.address.clone());
+            replica
+                .health
+                .host
+                .get_or_insert_with(|| self.address.clone());
         }
         Some(replica)
     }
@@ -44,7 +50,10 @@ impl UpstreamSpec {
 
 /// Returns a name such as `app-10-1-0-7`. A hash replaces the address if that name would be too long.
 fn replica_name(upstream: &UpstreamName, address: IpAddr) -> Option<UpstreamName> {
-    let name = format!("{upstream}-{}", address.to_string().replace(['.', ':'], "-"));
+    let name = format!(
+        "{upstream}-{}",
+        address.to_string().replace(['.', ':'], "-")
+    );
     UpstreamName::new(&name).ok().or_else(|| {
         let hash = &blake3::hash(name.as_bytes()).to_hex()[..HASH_DIGITS];
         UpstreamName::new(format!("{}-{hash}", hashed_prefix(upstream))).ok()
@@ -52,7 +61,10 @@ fn replica_name(upstream: &UpstreamName, address: IpAddr) -> Option<UpstreamName
 }
 
 fn hashed_prefix(upstream: &UpstreamName) -> &str {
-    upstream.as_str().get(..NAME_LENGTH_MAX - HASH_DIGITS - 1).unwrap_or(upstream.as_str())
+    upstream
+        .as_str()
+        .get(..NAME_LENGTH_MAX - HASH_DIGITS - 1)
+        .unwrap_or(upstream.as_str())
 }
 
 impl ClusterSpec {
@@ -62,22 +74,38 @@ impl ClusterSpec {
         if resolved.is_empty() {
             return None;
         }
-        let mut taken: BTreeSet<_> = self.upstreams.iter().map(|upstream| upstream.name.clone()).collect();
+        let mut taken: BTreeSet<_> = self
+            .upstreams
+            .iter()
+            .map(|upstream| upstream.name.clone())
+            .collect();
         let mut replica_names: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let mut spec = Self { upstreams: Vec::new(), ..self.clone() };
+        let mut spec = Self {
+            upstreams: Vec::new(),
+            ..self.clone()
+        };
         for upstream in &self.upstreams {
             let addresses = resolved.get(&upstream.name).into_iter().flatten();
             let replicas = addresses.filter_map(|address| upstream.replica(*address, self));
-            let replicas: Vec<_> = replicas.filter(|replica| taken.insert(replica.name.clone())).collect();
+            let replicas: Vec<_> = replicas
+                .filter(|replica| taken.insert(replica.name.clone()))
+                .collect();
             if replicas.is_empty() {
                 spec.upstreams.push(upstream.clone());
             } else {
-                replica_names.insert(&upstream.name, replicas.iter().map(|it| it.name.clone()).collect());
+                replica_names.insert(
+                    &upstream.name,
+                    replicas.iter().map(|it| it.name.clone()).collect(),
+                );
                 spec.upstreams.extend(replicas);
             }
         }
-        let expand =
-            |name: &UpstreamName| replica_names.get(name).cloned().unwrap_or_else(|| vec![name.clone()]);
+        let expand = |name: &UpstreamName| {
+            replica_names
+                .get(name)
+                .cloned()
+                .unwrap_or_else(|| vec![name.clone()])
+        };
         for route in &mut spec.routes {
             route.upstreams = route.upstreams.iter().flat_map(expand).collect();
         }

@@ -14,7 +14,10 @@ impl ClusterSpec {
     }
 
     /// Returns the other addresses of the same service.
-    pub fn other_entrances<'a>(&'a self, ip: &'a FloatingIpSpec) -> impl Iterator<Item = &'a FloatingIpSpec> {
+    pub fn other_entrances<'a>(
+        &'a self,
+        ip: &'a FloatingIpSpec,
+    ) -> impl Iterator<Item = &'a FloatingIpSpec> {
         let first = ip.joins.as_ref().unwrap_or(&ip.name);
         let is_other = move |other: &&FloatingIpSpec| {
             other.name != ip.name && other.joins.as_ref().unwrap_or(&other.name) == first
@@ -24,14 +27,17 @@ impl ClusterSpec {
 
     /// Whether an address may refuse its clients. A first entrance never does, and many clients have only IPv4.
     pub fn may_close(&self, ip: &FloatingIpSpec) -> bool {
-        self.first_entrance(ip).is_some_and(|first| first.address.is_ipv4() || ip.address.is_ipv6())
+        self.first_entrance(ip)
+            .is_some_and(|first| first.address.is_ipv4() || ip.address.is_ipv6())
     }
 
     /// Gives each second entrance without ports those of the first.
     pub(super) fn with_inherited_ports(mut self) -> Self {
         for index in 0..self.floating_ips.len() {
             let ip = &self.floating_ips[index];
-            let first = self.first_entrance(ip).filter(|_| ip.ports.is_empty() && ip.tls_ports.is_empty());
+            let first = self
+                .first_entrance(ip)
+                .filter(|_| ip.ports.is_empty() && ip.tls_ports.is_empty());
             if let Some(ports) = first.map(|first| (first.ports.clone(), first.tls_ports.clone())) {
                 let ip = &mut self.floating_ips[index];
                 (ip.ports, ip.tls_ports) = ports;

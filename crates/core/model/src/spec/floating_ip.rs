@@ -130,19 +130,27 @@ impl FloatingIpSpec {
     /// Whether its owner goes on serving while there is no quorum.
     pub fn serves_without_quorum(&self) -> bool {
         self.provider.is_routed()
-            && self.on_quorum_unknown.is_none_or(|policy| policy == OnQuorumUnknown::ServeFrozen)
+            && self
+                .on_quorum_unknown
+                .is_none_or(|policy| policy == OnQuorumUnknown::ServeFrozen)
     }
 
     /// Returns the port at which the cluster probes the address. It is the first port without TLS, so that a
     /// bad certificate does not look like a lost address.
     pub fn probe_port(&self) -> Option<u16> {
-        self.ports.iter().copied().find(|port| !self.tls_ports.contains(port))
+        self.ports
+            .iter()
+            .copied()
+            .find(|port| !self.tls_ports.contains(port))
     }
 
     /// Returns the owner's effective behaviour while it cannot confirm a quorum.
     pub fn on_quorum_unknown(&self) -> OnQuorumUnknown {
-        let usual =
-            if self.provider.is_routed() { OnQuorumUnknown::ServeFrozen } else { OnQuorumUnknown::Stop };
+        let usual = if self.provider.is_routed() {
+            OnQuorumUnknown::ServeFrozen
+        } else {
+            OnQuorumUnknown::Stop
+        };
         self.on_quorum_unknown.unwrap_or(usual)
     }
 
@@ -163,6 +171,10 @@ impl FloatingIpSpec {
 
     /// Whether it uses a setting of [`Format::TWO_SITES`](crate::format::Format::TWO_SITES).
     pub(super) fn is_of_format_7(&self) -> bool {
-        self.block.is_some() || matches!(self.provider, ProviderKind::HetznerRobot | ProviderKind::Exec)
+        self.block.is_some()
+            || matches!(
+                self.provider,
+                ProviderKind::HetznerRobot | ProviderKind::Exec
+            )
     }
 }

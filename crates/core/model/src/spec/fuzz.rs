@@ -13,7 +13,12 @@ pub fn check_specification(bytes: &[u8]) {
             }
             assert_eq!(from_json(&to_json(&spec)).unwrap(), spec);
         }
-        Err(error) => assert!(error.in_file("cluster.toml", &text).to_string().starts_with("cluster.toml")),
+        Err(error) => assert!(
+            error
+                .in_file("cluster.toml", &text)
+                .to_string()
+                .starts_with("cluster.toml")
+        ),
     }
 }
 
@@ -28,7 +33,10 @@ mod tests {
     use twinsite_fuzz::{config, corpus, mutated};
 
     fn inputs() -> impl Strategy<Value = Vec<u8>> {
-        mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../deploy/example"), "toml"))
+        mutated(corpus(
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../../deploy/example"),
+            "toml",
+        ))
     }
 
     proptest! {

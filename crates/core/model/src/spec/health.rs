@@ -122,7 +122,11 @@ pub struct ProbeSettings {
 impl ProbeSettings {
     /// Path and query of the request.
     pub fn path(&self) -> &str {
-        let default = if self.kind == ProbeKind::SocketIo { SOCKET_IO_PATH } else { HTTP_PATH };
+        let default = if self.kind == ProbeKind::SocketIo {
+            SOCKET_IO_PATH
+        } else {
+            HTTP_PATH
+        };
         self.path.as_deref().unwrap_or(default)
     }
 
@@ -132,7 +136,9 @@ impl ProbeSettings {
             _ if !self.status.is_empty() => self.status.contains(&status),
             ProbeKind::SocketIo | ProbeKind::Tcp => status < 500,
             // Most services have no page at the default path.
-            ProbeKind::Http => (200..300).contains(&status) || (status == 404 && self.path.is_none()),
+            ProbeKind::Http => {
+                (200..300).contains(&status) || (status == 404 && self.path.is_none())
+            }
         }
     }
 }
@@ -151,12 +157,18 @@ pub const PROBES_PER_SECOND_MAX: u32 = 1_000;
 impl HealthSpec {
     /// Returns the interval between the probes of each of this many upstreams. It exceeds `interval` if that needs too many probes.
     pub fn interval_for(&self, upstreams: usize) -> Duration {
-        self.interval.0.max(Duration::from_secs(upstreams as u64) / PROBES_PER_SECOND_MAX)
+        self.interval
+            .0
+            .max(Duration::from_secs(upstreams as u64) / PROBES_PER_SECOND_MAX)
     }
 
     /// The probe of an upstream with these overrides.
     pub fn probe_with(&self, own: &ProbeOverrides) -> ProbeSettings {
-        let kind = own.probe.unwrap_or(if own.path.is_some() { ProbeKind::Http } else { self.probe });
+        let kind = own.probe.unwrap_or(if own.path.is_some() {
+            ProbeKind::Http
+        } else {
+            self.probe
+        });
         let inherits = kind == self.probe;
         // Stored specifications always contain `path`, so its default value means "not configured".
         let common_path = (inherits && self.path != HTTP_PATH).then_some(&self.path);
@@ -166,12 +178,19 @@ impl HealthSpec {
             port: own.port.or(self.port),
             protocol: own.protocol,
             path: own.path.as_ref().or(common_path).cloned(),
-            status: if inherits && own.status.is_empty() { &self.status } else { &own.status }.clone(),
+            status: if inherits && own.status.is_empty() {
+                &self.status
+            } else {
+                &own.status
+            }
+            .clone(),
         }
     }
 
     pub(super) fn is_of_format_6(&self) -> bool {
-        self.eject_after != 0 || self.eject_for != EJECT_FOR || self.slow_start != HumanDuration::default()
+        self.eject_after != 0
+            || self.eject_for != EJECT_FOR
+            || self.slow_start != HumanDuration::default()
     }
 
     pub(super) fn is_of_format_10(&self) -> bool {
@@ -208,7 +227,9 @@ mod tests {
     use super::*;
 
     fn probe(common: &str, own: &str) -> ProbeSettings {
-        toml::from_str::<HealthSpec>(common).unwrap().probe_with(&toml::from_str(own).unwrap())
+        toml::from_str::<HealthSpec>(common)
+            .unwrap()
+            .probe_with(&toml::from_str(own).unwrap())
     }
 
     #[test]
@@ -223,10 +244,19 @@ mod tests {
     fn an_upstream_inherits_path_and_status_only_within_one_kind() {
         let common = "path = '/up'\nstatus = [204]\nhost = 'a'";
         let same = probe(common, "port = 81");
-        assert_eq!((same.path(), same.port, same.accepts(200)), ("/up", Some(81), false));
+        assert_eq!(
+            (same.path(), same.port, same.accepts(200)),
+            ("/up", Some(81), false)
+        );
         let other = probe(common, "probe = 'socket.io'");
-        assert_eq!((other.path(), other.host.as_deref()), (SOCKET_IO_PATH, Some("a")));
+        assert_eq!(
+            (other.path(), other.host.as_deref()),
+            (SOCKET_IO_PATH, Some("a"))
+        );
         assert!(other.accepts(304) && other.accepts(400) && !other.accepts(500));
-        assert_eq!(probe("probe = 'socket.io'", "path = '/up'").kind, ProbeKind::Http);
+        assert_eq!(
+            probe("probe = 'socket.io'", "path = '/up'").kind,
+            ProbeKind::Http
+        );
     }
 }

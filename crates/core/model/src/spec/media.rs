@@ -41,7 +41,10 @@ impl Default for MediaSpec {
         // The range from the meeting service's documentation.
         Self {
             enabled: true,
-            ports: PortRange { first: 40_000, last: 49_999 },
+            ports: PortRange {
+                first: 40_000,
+                last: 49_999,
+            },
             ports_each: None,
             forward: false,
         }
@@ -84,8 +87,15 @@ impl MediaPorts {
     /// The ports that receive media.
     pub const fn media(self) -> PortRange {
         // The last port answers probes. A single port serves both purposes.
-        let last = if self.0.last > self.0.first { self.0.last - 1 } else { self.0.last };
-        PortRange { first: self.0.first, last }
+        let last = if self.0.last > self.0.first {
+            self.0.last - 1
+        } else {
+            self.0.last
+        };
+        PortRange {
+            first: self.0.first,
+            last,
+        }
     }
 
     /// The port on which the instance answers reachability probes.
@@ -107,12 +117,18 @@ impl MediaPlan {
     /// the range is large enough.
     pub fn of(spec: &ClusterSpec) -> Result<Self, PortAllocationError> {
         let media = &spec.media;
-        let given: Vec<_> = spec.http_upstreams().filter_map(|upstream| upstream.media_ports).collect();
+        let given: Vec<_> = spec
+            .http_upstreams()
+            .filter_map(|upstream| upstream.media_ports)
+            .collect();
         let given = given.as_slice();
         let free = |each: u32| {
-            let starts = (u32::from(media.ports.first)..=u32::from(media.ports.last)).step_by(each as usize);
+            let starts =
+                (u32::from(media.ports.first)..=u32::from(media.ports.last)).step_by(each as usize);
             let blocks = starts.filter_map(move |first| {
-                let last = u16::try_from(first + each - 1).ok().filter(|last| *last <= media.ports.last)?;
+                let last = u16::try_from(first + each - 1)
+                    .ok()
+                    .filter(|last| *last <= media.ports.last)?;
                 PortRange::new(u16::try_from(first).ok()?, last)
             });
             blocks.filter(move |block| !given.iter().any(|given| given.overlaps(*block)))
@@ -122,14 +138,23 @@ impl MediaPlan {
             || {
                 let sizes = std::iter::successors(Some(PORTS_EACH), |size| Some(size / 2));
                 let mut sizes = sizes.take_while(|size| *size >= MEDIA_PORTS_MIN);
-                sizes.find(|size| free(*size).take(open).count() == open).unwrap_or(MEDIA_PORTS_MIN)
+                sizes
+                    .find(|size| free(*size).take(open).count() == open)
+                    .unwrap_or(MEDIA_PORTS_MIN)
             },
             |each| u32::from(each).max(MEDIA_PORTS_MIN),
         );
         let mut blocks = free(each);
         let ports = spec.http_upstreams().map(|upstream| {
-            let none = || PortAllocationError { upstream: upstream.name.clone(), ports: media.ports, each };
-            let ports = upstream.media_ports.or_else(|| blocks.next()).ok_or_else(none)?;
+            let none = || PortAllocationError {
+                upstream: upstream.name.clone(),
+                ports: media.ports,
+                each,
+            };
+            let ports = upstream
+                .media_ports
+                .or_else(|| blocks.next())
+                .ok_or_else(none)?;
             Ok((upstream.name.clone(), MediaPorts(ports)))
         });
         ports.collect::<Result<_, _>>().map(Self)
@@ -149,7 +174,12 @@ impl MediaPlan {
 impl ClusterSpec {
     /// Returns the forwarding rules for the owner of a floating IP; empty if forwarding is off.
     pub fn media_routes(&self, floating: IpAddr) -> Vec<MediaRoute> {
-        let Some(plan) = self.media.forward.then(|| MediaPlan::of(self).ok()).flatten() else {
+        let Some(plan) = self
+            .media
+            .forward
+            .then(|| MediaPlan::of(self).ok())
+            .flatten()
+        else {
             return Vec::new();
         };
         let routes = self.upstreams.iter().filter_map(|upstream| {
@@ -175,7 +205,9 @@ mod tests {
     fn only_valid_ranges_are_parsed() {
         assert_eq!(range("40000-40999").to_string(), "40000-40999");
         assert_eq!(range("65535-65535").count(), 1);
-        for wrong in ["", "40000", "2-1", "0-5", "-5", "1-", "1-65536", "+1-2", "1-2-3"] {
+        for wrong in [
+            "", "40000", "2-1", "0-5", "-5", "1-", "1-65536", "+1-2", "1-2-3",
+        ] {
             assert!(wrong.parse::<PortRange>().is_err(), "{wrong}");
         }
     }
@@ -185,8 +217,10 @@ mod tests {
         let mut spec = sound_spec();
         spec.upstreams[2].media_ports = Some(range("41500-41599"));
         let plan = MediaPlan::of(&spec).unwrap();
-        let allocations: Vec<_> =
-            plan.iter().map(|(name, ports)| format!("{name} {}", ports.all())).collect();
+        let allocations: Vec<_> = plan
+            .iter()
+            .map(|(name, ports)| format!("{name} {}", ports.all()))
+            .collect();
         assert_eq!(
             allocations,
             [
@@ -197,7 +231,10 @@ mod tests {
             ]
         );
         let ports = plan.ports(&spec.upstreams[0].name).unwrap();
-        assert_eq!((ports.media(), ports.probe()), (range("40000-40998"), 40_999));
+        assert_eq!(
+            (ports.media(), ports.probe()),
+            (range("40000-40998"), 40_999)
+        );
     }
 
     #[test]
@@ -226,8 +263,17 @@ mod tests {
         spec.media.forward = true;
         let routes = spec.media_routes(floating);
         assert_eq!(routes.len(), spec.upstreams.len());
-        assert_eq!(routes[0], MediaRoute { ports: range("40000-40999"), to: [10, 1, 0, 11].into() });
-        assert!(spec.media_routes("2001:db8::1".parse().unwrap()).is_empty(), "of another family");
+        assert_eq!(
+            routes[0],
+            MediaRoute {
+                ports: range("40000-40999"),
+                to: [10, 1, 0, 11].into()
+            }
+        );
+        assert!(
+            spec.media_routes("2001:db8::1".parse().unwrap()).is_empty(),
+            "of another family"
+        );
     }
 
     proptest! {

@@ -43,12 +43,18 @@ impl SpecError {
             Self::Invalid(findings) => {
                 let keys = KeyPositions::of(text);
                 let locate = |finding: &validate::Finding| {
-                    keys.diagnostic(&finding.key, format!("{}; {}", finding.problem, finding.remedy))
+                    keys.diagnostic(
+                        &finding.key,
+                        format!("{}; {}", finding.problem, finding.remedy),
+                    )
                 };
                 findings.iter().map(locate).collect()
             }
         };
-        FileError { file: file.to_string(), diagnostics }
+        FileError {
+            file: file.to_string(),
+            diagnostics,
+        }
     }
 
     fn syntax(problem: impl fmt::Display) -> Self {
@@ -64,7 +70,10 @@ pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
 
 /// Like [`from_toml`], but accepts the errors that the former specification has too.
 #[inline] // as `from_toml`
-pub fn successor_from_toml(text: &str, former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
+pub fn successor_from_toml(
+    text: &str,
+    former: Option<&ClusterSpec>,
+) -> Result<ClusterSpec, SpecError> {
     validated(stored_from_toml(text)?, former)
 }
 
@@ -73,12 +82,18 @@ pub fn successor_from_toml(text: &str, former: Option<&ClusterSpec>) -> Result<C
 pub fn stored_from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
     check_preview(&parse_toml(text).map_err(SpecError::Syntax)?)?;
-    parse_toml(text).map(ClusterSpec::with_inherited_ports).map_err(|mut diagnostic| {
-        if diagnostic.key.as_ref().is_some_and(|key| key.ends_with(".announced_ip")) {
-            diagnostic.message += "; a host name belongs in `announced_name` beside it";
-        }
-        SpecError::Syntax(diagnostic)
-    })
+    parse_toml(text)
+        .map(ClusterSpec::with_inherited_ports)
+        .map_err(|mut diagnostic| {
+            if diagnostic
+                .key
+                .as_ref()
+                .is_some_and(|key| key.ends_with(".announced_ip"))
+            {
+                diagnostic.message += "; a host name belongs in `announced_name` beside it";
+            }
+            SpecError::Syntax(diagnostic)
+        })
 }
 
 /// Reads and validates a specification in JSON, as the log keeps it.
@@ -87,7 +102,10 @@ pub fn from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
 }
 
 /// Like [`successor_from_toml`], for JSON.
-pub fn successor_from_json(text: &[u8], former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
+pub fn successor_from_json(
+    text: &[u8],
+    former: Option<&ClusterSpec>,
+) -> Result<ClusterSpec, SpecError> {
     validated(stored_from_json(text)?, former)
 }
 
@@ -95,7 +113,9 @@ pub fn successor_from_json(text: &[u8], former: Option<&ClusterSpec>) -> Result<
 pub fn stored_from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
     check_preview(&serde_json::from_slice(text).map_err(SpecError::syntax)?)?;
-    serde_json::from_slice(text).map(ClusterSpec::with_inherited_ports).map_err(SpecError::syntax)
+    serde_json::from_slice(text)
+        .map(ClusterSpec::with_inherited_ports)
+        .map_err(SpecError::syntax)
 }
 
 /// Writes a specification as TOML. Fails for numbers that TOML cannot hold (above 2^63 - 1).
@@ -123,25 +143,38 @@ fn check_length(bytes: usize) -> Result<(), SpecError> {
 
 fn check_preview(preview: &Preview) -> Result<(), SpecError> {
     if preview.version != SPEC_VERSION {
-        return Err(SpecError::Version { found: preview.version });
+        return Err(SpecError::Version {
+            found: preview.version,
+        });
     }
-    sizes::too_many_regexes(&preview.route).map_or(Ok(()), |finding| Err(SpecError::Invalid(vec![finding])))
+    sizes::too_many_regexes(&preview.route)
+        .map_or(Ok(()), |finding| Err(SpecError::Invalid(vec![finding])))
 }
 
 fn validated(spec: ClusterSpec, former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
-    let new_findings = |check: fn(&ClusterSpec) -> Vec<validate::Finding>| match (check(&spec), former) {
-        (findings, Some(former)) if !findings.is_empty() => validate::not_among(findings, &check(former)),
-        (findings, _) => findings,
-    };
+    let new_findings =
+        |check: fn(&ClusterSpec) -> Vec<validate::Finding>| match (check(&spec), former) {
+            (findings, Some(former)) if !findings.is_empty() => {
+                validate::not_among(findings, &check(former))
+            }
+            (findings, _) => findings,
+        };
     let mut findings = new_findings(validate::check);
     if findings.is_empty() {
         findings = new_findings(|spec| {
-            sizes::oversized("", &serde_json::from_slice(&to_json(spec)).unwrap_or_default())
-                .into_iter()
-                .collect()
+            sizes::oversized(
+                "",
+                &serde_json::from_slice(&to_json(spec)).unwrap_or_default(),
+            )
+            .into_iter()
+            .collect()
         });
     }
-    if findings.is_empty() { Ok(spec) } else { Err(SpecError::Invalid(findings)) }
+    if findings.is_empty() {
+        Ok(spec)
+    } else {
+        Err(SpecError::Invalid(findings))
+    }
 }
 
 #[cfg(test)]
@@ -151,17 +184,28 @@ mod tests {
     use crate::spec::ProviderKind;
 
     fn error(text: &str) -> String {
-        from_toml(text).unwrap_err().in_file("cluster.toml", text).to_string()
+        from_toml(text)
+            .unwrap_err()
+            .in_file("cluster.toml", text)
+            .to_string()
     }
 
     #[test]
     fn common_mistakes_get_a_remedy() {
         for (right, wrong, remedy) in [
-            ("peer = ", "peer = \"gra1.example.org:7100\" # ", "an IP address with a port"),
+            (
+                "peer = ",
+                "peer = \"gra1.example.org:7100\" # ",
+                "an IP address with a port",
+            ),
             ("\nports = ", "\nports = 80 # ", "a list in brackets"),
             ("[[site]]", "[site]", "double brackets"),
             ("[[floating_ip]]", "[floating_ip]", "double brackets"),
-            ("version = 1", "version = 1\ntiming.lease = 90", "write a duration with its unit"),
+            (
+                "version = 1",
+                "version = 1\ntiming.lease = 90",
+                "write a duration with its unit",
+            ),
         ] {
             let message = error(&sound_text().replace(right, wrong));
             assert!(message.contains(remedy), "{message}");
@@ -173,17 +217,30 @@ mod tests {
         let unknown = sound_text().replace("[[site]]\nname = \"sbg\"", "[[site]]\nnaem = \"sbg\"");
         let message = error(&unknown);
         assert!(
-            message.starts_with("cluster.toml:11:1: site[2].naem: unknown key `naem`; did you mean `name`?"),
+            message.starts_with(
+                "cluster.toml:11:1: site[2].naem: unknown key `naem`; did you mean `name`?"
+            ),
             "{message}"
         );
         assert_eq!(message.lines().count(), 1, "{message}");
         let wrong_type = sound_text().replace("id = 3", "id = \"three\"");
         let message = error(&wrong_type);
-        assert!(message.starts_with("cluster.toml:35:6: node[3].id: the string"), "{message}");
+        assert!(
+            message.starts_with("cluster.toml:35:6: node[3].id: the string"),
+            "{message}"
+        );
         let bad_name = sound_text().replace("name = \"gra-1\"", "name = \"Gra 1\"");
-        assert!(error(&bad_name).contains("`Gra 1` is not a name"), "{}", error(&bad_name));
+        assert!(
+            error(&bad_name).contains("`Gra 1` is not a name"),
+            "{}",
+            error(&bad_name)
+        );
         let bad_duration = format!("{}\n[timing]\nlease = \"3 parsecs\"\n", sound_text());
-        assert!(error(&bad_duration).contains("write it with a unit"), "{}", error(&bad_duration));
+        assert!(
+            error(&bad_duration).contains("write it with a unit"),
+            "{}",
+            error(&bad_duration)
+        );
         let message = error("version = 1\ncluster = \"x");
         assert!(message.starts_with("cluster.toml:2:"), "{message}");
         assert_eq!(message.lines().count(), 1, "{message}");
@@ -201,14 +258,27 @@ mod tests {
         let address = "address = \"127.0.0.10\"\nports = [8080]\nprovider = \"loopback\"";
         let routed = "address = \"203.0.113.10\"\nports = [8080]\nprovider = \"hetzner-robot\"";
         let text = sound_text().replace(address, routed);
-        assert!(error(&text).contains("node[1] (gra-1).provider_server: "), "{}", error(&text));
+        assert!(
+            error(&text).contains("node[1] (gra-1).provider_server: "),
+            "{}",
+            error(&text)
+        );
         let mut text = text;
-        for (node, server) in [("gra-1", "192.0.2.1"), ("gra-2", "192.0.2.2"), ("sbg-1", "192.0.2.3")] {
-            text = text
-                .replace(&format!("name = \"{node}\""), &format!("name = \"{node}\"\nserver = \"{server}\""));
+        for (node, server) in [
+            ("gra-1", "192.0.2.1"),
+            ("gra-2", "192.0.2.2"),
+            ("sbg-1", "192.0.2.3"),
+        ] {
+            text = text.replace(
+                &format!("name = \"{node}\""),
+                &format!("name = \"{node}\"\nserver = \"{server}\""),
+            );
         }
         assert_eq!(error(&text).lines().count(), 1, "{}", error(&text));
-        let text = text.replace("name = \"sbg-2\"", "name = \"sbg-2\"\nserver = \"192.0.2.4\"");
+        let text = text.replace(
+            "name = \"sbg-2\"",
+            "name = \"sbg-2\"\nserver = \"192.0.2.4\"",
+        );
         let spec = from_toml(&text).unwrap();
         assert_eq!(spec.floating_ips[0].provider, ProviderKind::HetznerRobot);
         assert_eq!(from_json(&to_json(&spec)), Ok(spec));
@@ -216,8 +286,11 @@ mod tests {
 
     #[test]
     fn every_finding_has_a_line_of_its_own() {
-        let message =
-            error(&sound_text().replace("ports = [8080]", "ports = [0]").replace("id = 3", "id = 1"));
+        let message = error(
+            &sound_text()
+                .replace("ports = [8080]", "ports = [0]")
+                .replace("id = 3", "id = 1"),
+        );
         assert_eq!(message.lines().count(), 2, "{message}");
         assert!(
             message.starts_with("cluster.toml:35:1: node[3] (sbg-1).id: `1` is already used"),
@@ -228,8 +301,10 @@ mod tests {
     #[test]
     fn renamed_keys_have_two_names_and_are_stored_under_the_former() {
         let with = |timeout, ca_file, server| {
-            let text = sound_text().replace("id = 3", &format!("id = 3\n{server} = \"ns3.example\""));
-            let upstream = "name = \"tls\"\nsite = \"gra\"\naddress = \"10.9.9.9:1\"\nprotocol = \"https\"";
+            let text =
+                sound_text().replace("id = 3", &format!("id = 3\n{server} = \"ns3.example\""));
+            let upstream =
+                "name = \"tls\"\nsite = \"gra\"\naddress = \"10.9.9.9:1\"\nprotocol = \"https\"";
             from_toml(&format!(
                 "{text}\n[redis]\n{timeout} = \"7s\"\n[[upstream]]\n{upstream}\ntls.{ca_file} = \"/ca\""
             ))
@@ -238,7 +313,11 @@ mod tests {
         let spec = with("timeout", "ca_file", "provider_server");
         assert_eq!(spec, with("patience", "authorities", "server"));
         let stored = String::from_utf8(to_json(&spec)).unwrap();
-        for key in [r#""patience":"7s""#, r#""authorities":"/ca""#, r#""server":"ns3.example""#] {
+        for key in [
+            r#""patience":"7s""#,
+            r#""authorities":"/ca""#,
+            r#""server":"ns3.example""#,
+        ] {
             assert!(stored.contains(key), "{stored}");
         }
     }
@@ -248,7 +327,10 @@ mod tests {
         let spec = from_toml(&sound_text()).unwrap();
         assert_eq!(from_json(&to_json(&spec)), Ok(spec));
         assert!(matches!(from_json(b"{}"), Err(SpecError::Syntax { .. })));
-        assert!(matches!(from_json(br#"{"version":7,"x":1}"#), Err(SpecError::Version { found: 7 })));
+        assert!(matches!(
+            from_json(br#"{"version":7,"x":1}"#),
+            Err(SpecError::Version { found: 7 })
+        ));
     }
 
     #[test]

@@ -30,7 +30,10 @@ pub struct RedisSpec {
     pub servers: Vec<RedisServerSpec>,
     /// Timeout of a command while there is no primary. After it, the meeting server gets an error.
     /// The former name `patience` still works, and `twinsite spec show` prints it.
-    #[serde(rename(deserialize = "timeout", serialize = "patience"), alias = "patience")]
+    #[serde(
+        rename(deserialize = "timeout", serialize = "patience"),
+        alias = "patience"
+    )]
     pub timeout: HumanDuration,
     /// How long an endpoint serves a cached session while Redis is unavailable. Users then stay logged in,
     /// but a logout on another host goes unnoticed.
@@ -60,7 +63,13 @@ pub struct RedisServerSpec {
 
 impl Default for RedisSpec {
     fn default() -> Self {
-        Self { url: None, sentinel: None, servers: Vec::new(), timeout: DEFAULT_TIMEOUT, serve_stale: None }
+        Self {
+            url: None,
+            sentinel: None,
+            servers: Vec::new(),
+            timeout: DEFAULT_TIMEOUT,
+            serve_stale: None,
+        }
     }
 }
 
@@ -75,6 +84,9 @@ impl ClusterSpec {
     /// Returns the managed Redis server on a node's host.
     pub fn redis_server(&self, node: NodeId) -> Option<&RedisServerSpec> {
         let name = &self.node(node)?.name;
-        self.redis.servers.iter().find(|server| server.node == *name)
+        self.redis
+            .servers
+            .iter()
+            .find(|server| server.node == *name)
     }
 }

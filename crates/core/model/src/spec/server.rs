@@ -35,7 +35,9 @@ impl ServerName {
         if !name.is_empty() && name.len() <= SERVER_NAME_LENGTH_MAX && name.bytes().all(is_usual) {
             Ok(Self(name))
         } else {
-            Err(ServerNameError { given: name.chars().take(SERVER_NAME_LENGTH_MAX).collect() })
+            Err(ServerNameError {
+                given: name.chars().take(SERVER_NAME_LENGTH_MAX).collect(),
+            })
         }
     }
 
@@ -77,10 +79,23 @@ mod tests {
 
     #[test]
     fn server_names_exclude_url_syntax() {
-        for name in ["ns3000001.ip-203-0-113.eu", "203.0.113.7", "2001:db8::", "vps-1a2b3c4d.vps.ovh.net"] {
+        for name in [
+            "ns3000001.ip-203-0-113.eu",
+            "203.0.113.7",
+            "2001:db8::",
+            "vps-1a2b3c4d.vps.ovh.net",
+        ] {
             assert_eq!(ServerName::new(name).unwrap().as_str(), name);
         }
-        for name in ["", "a/b", "a b", "a%2Fb", "a?b", "ä", &"a".repeat(SERVER_NAME_LENGTH_MAX + 1)] {
+        for name in [
+            "",
+            "a/b",
+            "a b",
+            "a%2Fb",
+            "a?b",
+            "ä",
+            &"a".repeat(SERVER_NAME_LENGTH_MAX + 1),
+        ] {
             assert!(ServerName::new(name).is_err(), "{name}");
         }
     }

@@ -66,7 +66,9 @@ impl ClusterSpec {
 
     /// Whether an upstream is unhealthy whenever it is not the primary.
     pub fn may_be_replica(&self, upstream: &UpstreamName) -> bool {
-        self.tcp_routes.iter().any(|route| route.primary_only && route.upstreams.contains(upstream))
+        self.tcp_routes
+            .iter()
+            .any(|route| route.primary_only && route.upstreams.contains(upstream))
     }
 
     /// Whether a TCP route uses this port.

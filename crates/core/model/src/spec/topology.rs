@@ -95,7 +95,10 @@ pub struct NodeSpec {
     /// The name of this node's server at the provider of routed addresses.
     /// The former name `server` still works, and `twinsite spec show` prints it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename(deserialize = "provider_server", serialize = "server"), alias = "server")]
+    #[serde(
+        rename(deserialize = "provider_server", serialize = "server"),
+        alias = "server"
+    )]
     pub provider_server: Option<ServerName>,
 }
 

@@ -55,7 +55,18 @@ pub struct UpstreamSpec {
 
 /// The protocol of an upstream. WebSocket connections always use HTTP/1.1.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum UpstreamProtocol {
@@ -77,7 +88,9 @@ impl UpstreamProtocol {
 }
 
 /// A version of the PROXY protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyProtocol {
     /// The text form.
@@ -87,7 +100,9 @@ pub enum ProxyProtocol {
 }
 
 /// Verification of an upstream's certificate.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(transform = FormerKey { former: "authorities", current: "ca_file" })]
 pub struct UpstreamTlsSpec {
@@ -99,13 +114,20 @@ pub struct UpstreamTlsSpec {
     /// Path of a PEM file with the trusted CA certificates, on every node. Default: the host's trust store.
     /// The former name `authorities` still works, and `twinsite spec show` prints it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(rename(deserialize = "ca_file", serialize = "authorities"), alias = "authorities")]
+    #[serde(
+        rename(deserialize = "ca_file", serialize = "authorities"),
+        alias = "authorities"
+    )]
     pub ca_file: Option<PathBuf>,
 }
 
 impl Default for UpstreamTlsSpec {
     fn default() -> Self {
-        Self { verify: true, name: None, ca_file: None }
+        Self {
+            verify: true,
+            name: None,
+            ca_file: None,
+        }
     }
 }
 
@@ -150,8 +172,14 @@ impl UpstreamSpec {
     pub fn probe_overrides(&self) -> ProbeOverrides {
         let mut own = self.health.clone();
         if self.is_tcp() {
-            own.probe.get_or_insert(if own.path.is_some() { ProbeKind::Http } else { ProbeKind::Tcp });
-            own.port = own.port.or_else(|| self.address.rsplit_once(':')?.1.parse().ok());
+            own.probe.get_or_insert(if own.path.is_some() {
+                ProbeKind::Http
+            } else {
+                ProbeKind::Tcp
+            });
+            own.port = own
+                .port
+                .or_else(|| self.address.rsplit_once(':')?.1.parse().ok());
         }
         own
     }
@@ -166,29 +194,47 @@ impl UpstreamSpec {
 
     /// Returns the oldest format that supports the protocol, TLS and weight settings.
     pub(crate) fn required_format(&self) -> Format {
-        let is_of_format_6 = !self.protocol.is_default() || !self.tls.is_default() || self.weight != 1;
-        if is_of_format_6 { Format::EDGE } else { Format::FIRST }
+        let is_of_format_6 =
+            !self.protocol.is_default() || !self.tls.is_default() || self.weight != 1;
+        if is_of_format_6 {
+            Format::EDGE
+        } else {
+            Format::FIRST
+        }
     }
 }
 
 /// Returns the path of an address of the form `unix:/PATH`.
 pub fn unix_socket(address: &str) -> Option<&Path> {
-    address.strip_prefix("unix:").filter(|path| path.starts_with('/')).map(Path::new)
+    address
+        .strip_prefix("unix:")
+        .filter(|path| path.starts_with('/'))
+        .map(Path::new)
 }
 
 /// Returns the upstreams whose addresses must differ, with their indices.
 ///
 /// One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC and REST at one port.
 /// A TCP upstream may share any address, so that two routes can probe a server in different ways.
-pub(super) fn address_holders(all: &[UpstreamSpec]) -> impl Iterator<Item = (usize, &UpstreamSpec)> {
-    let plain = all.iter().filter(|it| it.protocol == UpstreamProtocol::Http && !it.dynamic);
+pub(super) fn address_holders(
+    all: &[UpstreamSpec],
+) -> impl Iterator<Item = (usize, &UpstreamSpec)> {
+    let plain = all
+        .iter()
+        .filter(|it| it.protocol == UpstreamProtocol::Http && !it.dynamic);
     let mut unshared: BTreeSet<_> = plain.map(|it| it.address.as_str()).collect();
-    let mut taken: BTreeSet<_> = all.iter().filter(|it| !it.is_tcp()).map(|it| it.address.as_str()).collect();
-    all.iter().enumerate().filter(move |(_, it)| match it.protocol {
-        UpstreamProtocol::Tcp => taken.insert(it.address.as_str()),
-        UpstreamProtocol::H2c => it.dynamic || !unshared.remove(it.address.as_str()),
-        UpstreamProtocol::Http | UpstreamProtocol::Https => true,
-    })
+    let mut taken: BTreeSet<_> = all
+        .iter()
+        .filter(|it| !it.is_tcp())
+        .map(|it| it.address.as_str())
+        .collect();
+    all.iter()
+        .enumerate()
+        .filter(move |(_, it)| match it.protocol {
+            UpstreamProtocol::Tcp => taken.insert(it.address.as_str()),
+            UpstreamProtocol::H2c => it.dynamic || !unshared.remove(it.address.as_str()),
+            UpstreamProtocol::Http | UpstreamProtocol::Https => true,
+        })
 }
 
 const fn one() -> u32 {

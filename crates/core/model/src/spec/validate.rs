@@ -24,7 +24,8 @@ mod upstreams;
 pub use super::values::host_name::is_host_name;
 pub use acme::is_email_address;
 pub use findings::{
-    FLOATING_IPS_MAX, Finding, NODES, ROUTE_HOSTS_MAX, ROUTES_MAX, SITES, SPEC_BYTES_MAX, UPSTREAMS_MAX,
+    FLOATING_IPS_MAX, Finding, NODES, ROUTE_HOSTS_MAX, ROUTES_MAX, SITES, SPEC_BYTES_MAX,
+    UPSTREAMS_MAX,
 };
 pub use probes::probe_path;
 pub use sites::unreachable_announcements;
@@ -55,7 +56,8 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     addresses_used_twice(spec, &mut findings);
     let bytes = to_json(spec).len();
     if bytes > SPEC_BYTES_MAX {
-        let problem = format!("it has {bytes} bytes as JSON, and at most {SPEC_BYTES_MAX} are allowed");
+        let problem =
+            format!("it has {bytes} bytes as JSON, and at most {SPEC_BYTES_MAX} are allowed");
         findings.add("cluster", problem, "use fewer entries or shorter names");
     }
     findings.0
@@ -96,22 +98,40 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, node) in spec.nodes.iter().enumerate() {
         all.push((node.peer, key("node", index, &node.name, "peer")));
         all.push((node.api, key("node", index, &node.name, "api")));
-        all.extend(node.http.iter().map(|http| (*http, key("node", index, &node.name, "http"))));
-        all.extend(node.https.iter().map(|https| (*https, key("node", index, &node.name, "https"))));
+        all.extend(
+            node.http
+                .iter()
+                .map(|http| (*http, key("node", index, &node.name, "http"))),
+        );
+        all.extend(
+            node.https
+                .iter()
+                .map(|https| (*https, key("node", index, &node.name, "https"))),
+        );
     }
     for (index, ip) in spec.floating_ips.iter().enumerate() {
-        let address =
-            |port| (SocketAddr::new(ip.address, port), key("floating_ip", index, &ip.name, "ports"));
+        let address = |port| {
+            (
+                SocketAddr::new(ip.address, port),
+                key("floating_ip", index, &ip.name, "ports"),
+            )
+        };
         all.extend(ip.ports.iter().copied().map(address));
     }
     for (index, upstream) in super::upstream::address_holders(&spec.upstreams) {
         let address = upstream.address.parse().ok();
-        all.extend(address.map(|at: SocketAddr| (at, key("upstream", index, &upstream.name, "address"))));
+        all.extend(
+            address.map(|at: SocketAddr| (at, key("upstream", index, &upstream.name, "address"))),
+        );
     }
     for (index, server) in spec.redis.servers.iter().enumerate() {
         all.push((server.address, redis::key(index, server, "address")));
     }
-    unique(all.into_iter(), "give each its own address and port", findings);
+    unique(
+        all.into_iter(),
+        "give each its own address and port",
+        findings,
+    );
 }
 
 #[cfg(test)]

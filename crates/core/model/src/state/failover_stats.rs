@@ -72,7 +72,13 @@ impl DurationPercentiles {
             let rank = (durations.len() * percent).div_ceil(100);
             durations.get(rank.saturating_sub(1)).copied()
         };
-        Some(Self { count: durations.len(), median: at(50)?, p90: at(90)?, p99: at(99)?, max: at(100)? })
+        Some(Self {
+            count: durations.len(),
+            median: at(50)?,
+            p90: at(90)?,
+            p99: at(99)?,
+            max: at(100)?,
+        })
     }
 }
 
@@ -110,14 +116,21 @@ impl FailoverStats {
                 .and_then(|spec| spec.floating_ip(ip))
                 .is_some_and(crate::spec::FloatingIpSpec::is_fixed)
         };
-        for operation in state.history.iter().filter(|operation| !is_fixed(&operation.ip)) {
+        for operation in state
+            .history
+            .iter()
+            .filter(|operation| !is_fixed(&operation.ip))
+        {
             if let Some(way) = MoveTrigger::of(operation) {
                 by_way.entry(way).or_default().push(operation);
             }
         }
-        let rows =
-            by_way.into_iter().filter_map(|(way, moves)| Some((way, TriggerStats::of(state, &moves)?)));
-        Self { rows: rows.collect() }
+        let rows = by_way
+            .into_iter()
+            .filter_map(|(way, moves)| Some((way, TriggerStats::of(state, &moves)?)));
+        Self {
+            rows: rows.collect(),
+        }
     }
 
     /// Returns a row for each trigger with at least one move.
@@ -127,21 +140,31 @@ impl FailoverStats {
 
     /// Returns the handover times of moves with this trigger, if there are enough samples.
     pub fn handover(&self, way: MoveTrigger) -> Option<DurationPercentiles> {
-        self.rows.get(&way)?.handover.filter(|spread| spread.count >= MOVES_MIN)
+        self.rows
+            .get(&way)?
+            .handover
+            .filter(|spread| spread.count >= MOVES_MIN)
     }
 
     /// Returns the time that targets took to hold the address, for any trigger, if there are enough samples.
     pub fn arrival(&self) -> Option<DurationPercentiles> {
         // Triggers differ in how an address leaves, not in how it arrives, so the largest sample is the best estimate.
         let arrivals = self.rows.values().filter_map(|row| row.arrival);
-        arrivals.max_by_key(|spread| spread.count).filter(|spread| spread.count >= MOVES_MIN)
+        arrivals
+            .max_by_key(|spread| spread.count)
+            .filter(|spread| spread.count >= MOVES_MIN)
     }
 }
 
 impl TriggerStats {
     fn of(state: &State, moves: &[&Operation]) -> Option<Self> {
         let spread = |measure: &dyn Fn(&Operation) -> Option<Duration>| {
-            DurationPercentiles::of(moves.iter().filter_map(|operation| measure(operation)).collect())
+            DurationPercentiles::of(
+                moves
+                    .iter()
+                    .filter_map(|operation| measure(operation))
+                    .collect(),
+            )
         };
         let steps = Step::ALL
             .into_iter()
@@ -177,7 +200,8 @@ mod tests {
     /// A move whose steps end at these times.
     fn moved(kind: OperationKind, fence: Fence, ends: &[(Step, u64, u64)]) -> Operation {
         let mut operation = Operation::clone(&samples::rich_state().history[1]);
-        (operation.kind, operation.reason, operation.fence) = (kind, Reason::OwnerReleased, Some(fence));
+        (operation.kind, operation.reason, operation.fence) =
+            (kind, Reason::OwnerReleased, Some(fence));
         let record = |(step, started, finished): &(Step, u64, u64)| StepRecord {
             step: *step,
             started: WallTime(*started),
@@ -185,7 +209,9 @@ mod tests {
             detail: String::new(),
         };
         operation.steps = ends.iter().map(record).collect();
-        operation.ended = ends.last().map(|(_, _, end)| (WallTime(*end), Outcome::Verified));
+        operation.ended = ends
+            .last()
+            .map(|(_, _, end)| (WallTime(*end), Outcome::Verified));
         operation
     }
 
@@ -210,22 +236,45 @@ mod tests {
     fn phases_are_measured_from_the_journal() {
         let failover_stats = stats_of([crash(5), crash(1), crash(3)]);
         let rows: Vec<_> = failover_stats.rows().collect();
-        let [(MoveTrigger::Released, row)] = rows[..] else { panic!("{rows:?}") };
+        let [(MoveTrigger::Released, row)] = rows[..] else {
+            panic!("{rows:?}")
+        };
         let ms = Duration::from_millis;
-        let fence = row.steps.iter().find(|(step, _)| *step == Step::Fence).map(|(_, spread)| *spread);
+        let fence = row
+            .steps
+            .iter()
+            .find(|(step, _)| *step == Step::Fence)
+            .map(|(_, spread)| *spread);
         assert_eq!(
             fence,
-            Some(DurationPercentiles { count: 3, median: ms(3), p90: ms(5), p99: ms(5), max: ms(5) })
+            Some(DurationPercentiles {
+                count: 3,
+                median: ms(3),
+                p90: ms(5),
+                p99: ms(5),
+                max: ms(5)
+            })
         );
-        assert_eq!(row.handover.map(|spread| spread.median), Some(ms(11)), "8 ms after the fence");
+        assert_eq!(
+            row.handover.map(|spread| spread.median),
+            Some(ms(11)),
+            "8 ms after the fence"
+        );
         assert_eq!(row.whole.max, ms(35));
-        assert_eq!(failover_stats.arrival().map(|spread| spread.median), Some(ms(8)));
+        assert_eq!(
+            failover_stats.arrival().map(|spread| spread.median),
+            Some(ms(8))
+        );
     }
 
     #[test]
     fn predictions_need_enough_moves_with_the_same_trigger() {
         let few = stats_of([crash(5), crash(1)]);
-        assert_eq!(few.handover(MoveTrigger::Released), None, "two are not enough");
+        assert_eq!(
+            few.handover(MoveTrigger::Released),
+            None,
+            "two are not enough"
+        );
         let enough = stats_of([crash(5), crash(1), crash(3)]);
         assert!(enough.handover(MoveTrigger::Released).is_some());
         assert_eq!(enough.handover(MoveTrigger::Planned), None);
@@ -235,23 +284,42 @@ mod tests {
     fn aborted_moves_and_placements_are_excluded() {
         let mut aborted = crash(5);
         aborted.token = None;
-        let placement = moved(OperationKind::Placement, Fence::NoOwner, &[(Step::Fence, 0, 1)]);
+        let placement = moved(
+            OperationKind::Placement,
+            Fence::NoOwner,
+            &[(Step::Fence, 0, 1)],
+        );
         assert_eq!(stats_of([aborted, placement]), FailoverStats::default());
     }
 
     #[test]
     fn percentiles_are_measured_values() {
-        let spread = DurationPercentiles::of((1..=100).map(Duration::from_millis).collect()).unwrap();
+        let spread =
+            DurationPercentiles::of((1..=100).map(Duration::from_millis).collect()).unwrap();
         let ms = |spread: Duration| spread.as_millis();
-        assert_eq!((ms(spread.median), ms(spread.p90), ms(spread.p99), ms(spread.max)), (50, 90, 99, 100));
+        assert_eq!(
+            (
+                ms(spread.median),
+                ms(spread.p90),
+                ms(spread.p99),
+                ms(spread.max)
+            ),
+            (50, 90, 99, 100)
+        );
         assert_eq!(DurationPercentiles::of(Vec::new()), None);
         let one = DurationPercentiles::of(vec![Duration::from_millis(7)]).unwrap();
-        assert_eq!((one.median, one.max), (Duration::from_millis(7), Duration::from_millis(7)));
+        assert_eq!(
+            (one.median, one.max),
+            (Duration::from_millis(7), Duration::from_millis(7))
+        );
     }
 
     #[test]
     fn an_outage_includes_the_detection() {
-        let silent = Operation { detection: Duration::from_millis(3_100), ..crash(5) };
+        let silent = Operation {
+            detection: Duration::from_millis(3_100),
+            ..crash(5)
+        };
         let stats = stats_of([silent]);
         let (_, row) = stats.rows().next().unwrap();
         let medians = [row.handover, row.outage].map(|spread| spread.unwrap().median.as_millis());
@@ -260,8 +328,14 @@ mod tests {
 
     #[test]
     fn a_graceful_stop_is_no_failover() {
-        let stopped = Operation { reason: Reason::OwnerStopped, ..crash(5) };
+        let stopped = Operation {
+            reason: Reason::OwnerStopped,
+            ..crash(5)
+        };
         assert_eq!(stopped.kind.title(stopped.reason), "handover");
-        assert_eq!(stats_of([stopped]).rows().next().unwrap().0, MoveTrigger::Planned);
+        assert_eq!(
+            stats_of([stopped]).rows().next().unwrap().0,
+            MoveTrigger::Planned
+        );
     }
 }

@@ -30,7 +30,9 @@ pub struct FailedOwners {
 impl FailedOwners {
     /// Whether this incarnation of a node failed.
     pub fn contains(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.incarnations.get(&node).is_some_and(|failed| *failed >= incarnation)
+        self.incarnations
+            .get(&node)
+            .is_some_and(|failed| *failed >= incarnation)
     }
 
     /// Records the failure of an owner. A repeated failure starts a new round.
@@ -114,7 +116,10 @@ mod tests {
 
     #[test]
     fn only_a_live_owner_can_be_counted_again() {
-        let lost = LostIncarnation { incarnation: Incarnation(11), at: WallTime(1_000) };
+        let lost = LostIncarnation {
+            incarnation: Incarnation(11),
+            at: WallTime(1_000),
+        };
         let later = WallTime(1_000).plus(SAME_LOSS);
         assert!(lost.covers(&owner(1, 11), false, later));
         assert!(lost.covers(&owner(1, 11), true, WallTime(2_000)));

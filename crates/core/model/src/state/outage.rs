@@ -66,10 +66,20 @@ impl OutageLog {
     pub fn availability(&self, ip: &FloatingIpName, now: WallTime) -> Availability {
         let window = now.since(self.since).min(OUTAGES_WINDOW);
         let from = now.minus(window);
-        let mut total = Availability { window, down: Duration::ZERO, outages: 0, is_lower_bound: false };
-        let recent = |outage: &&Outage| outage.ip == *ip && outage.ended.is_none_or(|ended| ended > from);
+        let mut total = Availability {
+            window,
+            down: Duration::ZERO,
+            outages: 0,
+            is_lower_bound: false,
+        };
+        let recent =
+            |outage: &&Outage| outage.ip == *ip && outage.ended.is_none_or(|ended| ended > from);
         for outage in self.entries.iter().filter(recent) {
-            total.down += outage.ended.unwrap_or(now).min(now).since(outage.began.max(from));
+            total.down += outage
+                .ended
+                .unwrap_or(now)
+                .min(now)
+                .since(outage.began.max(from));
             total.outages += 1;
             total.is_lower_bound |= outage.is_lower_bound;
         }
@@ -81,7 +91,10 @@ impl State {
     /// Returns the outage in which a move took place, with the length zero if there was none. Returns `None` while
     /// that is not known, and for a first placement.
     pub fn outage_of(&self, operation: &Operation) -> Option<Outage> {
-        let (began, ended) = (operation.steps.first()?.started, operation.ended.map(|(at, _)| at));
+        let (began, ended) = (
+            operation.steps.first()?.started,
+            operation.ended.map(|(at, _)| at),
+        );
         let lasting = |length| Outage {
             ip: operation.ip.clone(),
             began,
@@ -90,10 +103,16 @@ impl State {
             cause: String::new(),
         };
         if self.format < Format::EXCLUSIONS || began < self.outages.since {
-            let ip = self.spec.as_ref().and_then(|spec| spec.floating_ip(&operation.ip));
+            let ip = self
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.floating_ip(&operation.ip));
             // The former owner serves until the provider has routed the address.
-            let is_seamless = operation.is_planned() && ip.is_some_and(|ip| ip.provider.is_routed());
-            return operation.gap().map(|gap| lasting(if is_seamless { Duration::ZERO } else { gap }));
+            let is_seamless =
+                operation.is_planned() && ip.is_some_and(|ip| ip.provider.is_routed());
+            return operation
+                .gap()
+                .map(|gap| lasting(if is_seamless { Duration::ZERO } else { gap }));
         }
         let overlaps = |outage: &&Outage| {
             outage.ip == operation.ip
@@ -102,7 +121,11 @@ impl State {
         };
         match self.outages.entries.iter().rfind(overlaps) {
             Some(outage) => outage.ended.map(|_| outage.clone()),
-            None => operation.from.as_ref().and(ended).map(|_| lasting(Duration::ZERO)),
+            None => operation
+                .from
+                .as_ref()
+                .and(ended)
+                .map(|_| lasting(Duration::ZERO)),
         }
     }
 }

@@ -35,10 +35,18 @@ pub struct RequestLog {
 impl RequestLog {
     /// Counts a request for at least `window`.
     pub fn record(&mut self, budget: &str, sender: u64, window: Duration, now: WallTime) {
-        let slot_ms = u64::try_from((window / SLOTS).as_millis()).unwrap_or(u64::MAX).max(1);
+        let slot_ms = u64::try_from((window / SLOTS).as_millis())
+            .unwrap_or(u64::MAX)
+            .max(1);
         let expires = WallTime(now.0.div_ceil(slot_ms).saturating_mul(slot_ms)).plus(window);
-        let count =
-            self.counts.entry(RequestSlot { budget: budget.to_owned(), expires, sender }).or_default();
+        let count = self
+            .counts
+            .entry(RequestSlot {
+                budget: budget.to_owned(),
+                expires,
+                sender,
+            })
+            .or_default();
         *count = count.saturating_add(1);
     }
 
@@ -61,7 +69,9 @@ impl RequestLog {
 
     /// Returns the rest of a budget's pause; zero if there is none.
     pub fn paused_for(&self, budget: &str, now: WallTime) -> Duration {
-        self.pauses.get(budget).map_or(Duration::ZERO, |until| until.since(now))
+        self.pauses
+            .get(budget)
+            .map_or(Duration::ZERO, |until| until.since(now))
     }
 
     /// Adds the knowledge of another copy.
@@ -95,7 +105,10 @@ mod tests {
         let (mut log, now) = (RequestLog::default(), WallTime(1_000_000));
         log.record("a", 1, MINUTE, now.plus(10 * MINUTE));
         log.record("b", 1, MINUTE, now);
-        assert_eq!((log.used("a", MINUTE, now), log.used("b", MINUTE, now)), (0, 1));
+        assert_eq!(
+            (log.used("a", MINUTE, now), log.used("b", MINUTE, now)),
+            (0, 1)
+        );
         log.pause("a", now.plus(24 * HORIZON));
         log.prune(now);
         assert_eq!(log.paused_for("a", now), Duration::ZERO);

@@ -14,7 +14,9 @@ pub fn changed_keys<'a, K: Ord, V: PartialEq>(
     after: &'a SharedMap<K, V>,
 ) -> impl Iterator<Item = &'a K> {
     before.diff(after).map(|item| match item {
-        DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => key,
+        DiffItem::Add(key, _)
+        | DiffItem::Remove(key, _)
+        | DiffItem::Update { new: (key, _), .. } => key,
     })
 }
 
@@ -26,7 +28,10 @@ pub fn retain<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, keeps: impl F
 }
 
 /// Changes every value.
-pub(crate) fn change_all<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, change: impl Fn(&mut V)) {
+pub(crate) fn change_all<K: Ord + Clone, V: Clone>(
+    map: &mut SharedMap<K, V>,
+    change: impl Fn(&mut V),
+) {
     map.clone().keys().for_each(|key| change(&mut map[key]));
 }
 
@@ -51,8 +56,9 @@ mod tests {
     #[test]
     fn one_change_among_ten_thousand_compares_few_entries() {
         let comparisons = Cell::new(0);
-        let before: SharedMap<u32, Counted<'_>> =
-            (0..10_000_u32).map(|key| (key, Counted(0, &comparisons))).collect();
+        let before: SharedMap<u32, Counted<'_>> = (0..10_000_u32)
+            .map(|key| (key, Counted(0, &comparisons)))
+            .collect();
         let after = before.update(7_000, Counted(1, &comparisons));
         assert!(changed_keys(&before, &after).eq([&7_000]));
         assert!(comparisons.get() <= 64, "{}", comparisons.get());

@@ -45,7 +45,8 @@ pub struct TicketKey {
 
 /// Whether a new key is due.
 pub fn is_due(keys: &VecDeque<TicketKey>, now: WallTime) -> bool {
-    keys.back().is_none_or(|newest| now.since(newest.since) >= ROTATE_EVERY)
+    keys.back()
+        .is_none_or(|newest| now.since(newest.since) >= ROTATE_EVERY)
 }
 
 #[cfg(test)]
@@ -61,6 +62,9 @@ mod tests {
 
     #[test]
     fn no_secret_is_shown() {
-        assert_eq!(format!("{:?}", TicketSecret::new([7; 32])), "TicketSecret(..)");
+        assert_eq!(
+            format!("{:?}", TicketSecret::new([7; 32])),
+            "TicketSecret(..)"
+        );
     }
 }

@@ -17,7 +17,12 @@ impl UpstreamIndex {
         let (_, names) = self.0.get_or_insert_with(|| {
             (
                 Arc::clone(spec),
-                Arc::new(spec.upstreams.iter().map(|upstream| upstream.name.clone()).collect()),
+                Arc::new(
+                    spec.upstreams
+                        .iter()
+                        .map(|upstream| upstream.name.clone())
+                        .collect(),
+                ),
             )
         });
         Arc::clone(names)

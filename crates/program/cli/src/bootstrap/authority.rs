@@ -33,9 +33,15 @@ impl ClusterFolder {
     }
 
     /// Loads the authority. Fails unless its key, its certificate and the folder's other certificates belong together.
-    pub fn authority(&self, spec: &ClusterSpec) -> Result<CertificateAuthority, ClusterFolderError> {
+    pub fn authority(
+        &self,
+        spec: &ClusterSpec,
+    ) -> Result<CertificateAuthority, ClusterFolderError> {
         let (pem, key) = (self.authority_file("ca.pem"), self.authority_file("ca.key"));
-        if let Some(missing) = [&key, &pem].into_iter().find(|path| matches!(path.try_exists(), Ok(false))) {
+        if let Some(missing) = [&key, &pem]
+            .into_iter()
+            .find(|path| matches!(path.try_exists(), Ok(false)))
+        {
             return Err(ClusterFolderError::NoAuthority(missing.clone()));
         }
         let secret = read(&key)?;
@@ -43,12 +49,19 @@ impl ClusterFolder {
             return Err(ClusterFolderError::EncryptedKey(key));
         }
         let authority = CertificateAuthority::from_pem(&spec.cluster, &read(&pem)?, &secret)
-            .map_err(|source| ClusterFolderError::Authority { path: key.clone(), source })?;
+            .map_err(|source| ClusterFolderError::Authority {
+                path: key.clone(),
+                source,
+            })?;
         if !self.has_signed(authority.node(NodeId(0), &[])?.certificate.as_bytes()) {
             return Err(ClusterFolderError::WrongKey(key));
         }
         let issued = self.certificates();
-        if !issued.is_empty() && !issued.iter().any(|certificate| self.has_signed(certificate.as_bytes())) {
+        if !issued.is_empty()
+            && !issued
+                .iter()
+                .any(|certificate| self.has_signed(certificate.as_bytes()))
+        {
             return Err(ClusterFolderError::WrongAuthority(pem));
         }
         Ok(authority)
@@ -57,7 +70,8 @@ impl ClusterFolder {
     /// Whether the folder's authority has signed a certificate, given in PEM.
     pub fn has_signed(&self, certificate: &[u8]) -> bool {
         let authority = read(&self.authority_file("ca.pem")).unwrap_or_default();
-        CertificateStatus::read(authority.as_bytes(), certificate).is_some_and(|status| status.signed)
+        CertificateStatus::read(authority.as_bytes(), certificate)
+            .is_some_and(|status| status.signed)
     }
 
     /// Fails unless this is the folder of the cluster that a caller with this certificate reaches.
@@ -76,9 +90,16 @@ impl ClusterFolder {
 
     /// Returns the certificates of the folder's people and hosts, in PEM.
     fn certificates(&self) -> Vec<String> {
-        let places = [(self.people(), "client.pem"), (self.root.join("hosts"), HOST_CERTIFICATE)];
+        let places = [
+            (self.people(), "client.pem"),
+            (self.root.join("hosts"), HOST_CERTIFICATE),
+        ];
         let files = places.into_iter().flat_map(|(homes, file)| {
-            fs::read_dir(homes).into_iter().flatten().flatten().map(move |home| home.path().join(file))
+            fs::read_dir(homes)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(move |home| home.path().join(file))
         });
         files.filter_map(|file| read(&file).ok()).collect()
     }

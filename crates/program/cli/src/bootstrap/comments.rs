@@ -11,16 +11,25 @@ pub(crate) fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
         return Some(text.to_owned());
     }
     // Normalise both, so that an omitted default does not count as a difference.
-    let [before, after] = [&known, wanted].map(|spec| spec::to_toml(spec).ok()?.parse::<DocumentMut>().ok());
+    let [before, after] =
+        [&known, wanted].map(|spec| spec::to_toml(spec).ok()?.parse::<DocumentMut>().ok());
     let mut document: DocumentMut = text.parse().ok()?;
-    update_table(document.as_table_mut(), before?.as_table(), after?.as_table());
+    update_table(
+        document.as_table_mut(),
+        before?.as_table(),
+        after?.as_table(),
+    );
     let text = document.to_string();
     (spec::stored_from_toml(&text).ok().as_ref() == Some(wanted)).then_some(text)
 }
 
 /// Applies the difference between `before` and `after` to a table of the document.
 fn update_table(table: &mut dyn TableLike, before: &dyn TableLike, after: &dyn TableLike) {
-    let keys: BTreeSet<_> = before.iter().chain(after.iter()).map(|(key, _)| key.to_owned()).collect();
+    let keys: BTreeSet<_> = before
+        .iter()
+        .chain(after.iter())
+        .map(|(key, _)| key.to_owned())
+        .collect();
     for key in keys {
         match (before.get(&key), after.get(&key)) {
             (Some(before), Some(after)) if whole_text(before) == whole_text(after) => {}
@@ -47,9 +56,13 @@ fn whole_text(item: &Item) -> String {
 }
 
 fn update_item(item: &mut Item, before: &Item, after: &Item) {
-    if let (Some(array), Some(before), Some(after)) =
-        (item.as_array_of_tables_mut(), before.as_array_of_tables(), after.as_array_of_tables())
-        && [&*array, before, after].iter().all(|tables| tables.iter().all(|table| name(table).is_some()))
+    if let (Some(array), Some(before), Some(after)) = (
+        item.as_array_of_tables_mut(),
+        before.as_array_of_tables(),
+        after.as_array_of_tables(),
+    ) && [&*array, before, after]
+        .iter()
+        .all(|tables| tables.iter().all(|table| name(table).is_some()))
     {
         return update_named(array, before, after);
     }
@@ -69,7 +82,10 @@ fn update_item(item: &mut Item, before: &Item, after: &Item) {
 /// Updates an array of tables, matching the tables by name.
 fn update_named(array: &mut ArrayOfTables, before: &ArrayOfTables, after: &ArrayOfTables) {
     let named = |tables: &ArrayOfTables, wanted: &str| -> Option<Table> {
-        tables.iter().find(|table| name(table) == Some(wanted)).cloned()
+        tables
+            .iter()
+            .find(|table| name(table) == Some(wanted))
+            .cloned()
     };
     array.retain(|table| name(table).is_some_and(|name| named(after, name).is_some()));
     for table in array.iter_mut() {
@@ -86,9 +102,15 @@ fn update_named(array: &mut ArrayOfTables, before: &ArrayOfTables, after: &Array
     // A replaced node comes last. The order of the tables has a meaning, so the text follows it.
     if !array.iter().map(name).eq(after.iter().map(name)) {
         let first = array.iter().filter_map(Table::position).min();
-        let ordered = after.iter().filter_map(|table| named(array, name(table)?)).map(table_without_position);
+        let ordered = after
+            .iter()
+            .filter_map(|table| named(array, name(table)?))
+            .map(table_without_position);
         *array = ordered.collect::<Vec<_>>().into_iter().collect();
-        array.iter_mut().take(1).for_each(|table| table.set_position(first));
+        array
+            .iter_mut()
+            .take(1)
+            .for_each(|table| table.set_position(first));
     }
 }
 
@@ -135,7 +157,9 @@ mod tests {
 
     /// Returns the lines of `one` that `other` lacks.
     fn differing<'a>(one: &'a str, other: &str) -> Vec<&'a str> {
-        one.lines().filter(|line| !line.is_empty() && !other.lines().any(|known| known == *line)).collect()
+        one.lines()
+            .filter(|line| !line.is_empty() && !other.lines().any(|known| known == *line))
+            .collect()
     }
 
     #[test]
@@ -175,7 +199,10 @@ mod tests {
     fn replacing_a_node_keeps_the_comments() {
         let text = updated(|spec| {
             let replaced = spec.nodes.remove(0);
-            spec.nodes.push(spec::NodeSpec { id: twinsite_model::NodeId(6), ..replaced });
+            spec.nodes.push(spec::NodeSpec {
+                id: twinsite_model::NodeId(6),
+                ..replaced
+            });
         });
         assert_eq!(differing(&text, TEXT), ["id = 6"]);
         assert_eq!(text.matches('#').count(), TEXT.matches('#').count());

@@ -41,9 +41,16 @@ impl ClusterFolder {
     }
 
     /// Writes a generated file. Keeps a copy of the present one, unless a command wrote exactly that.
-    pub(super) fn write_generated(&self, path: &Path, text: &str) -> Result<(), ClusterFolderError> {
+    pub(super) fn write_generated(
+        &self,
+        path: &Path,
+        text: &str,
+    ) -> Result<(), ClusterFolderError> {
         let list = self.root.join(CHECKSUMS);
-        let name = format!("\t{}", path.strip_prefix(&self.root).unwrap_or(path).display());
+        let name = format!(
+            "\t{}",
+            path.strip_prefix(&self.root).unwrap_or(path).display()
+        );
         let line_of = |text: &str| BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes())) + &name;
         let known = read(&list).unwrap_or_default();
         let is_known = |text: &str| known.lines().any(|line| line == line_of(text));
@@ -63,7 +70,14 @@ impl ClusterFolder {
         if is_known(text) {
             return Ok(());
         }
-        let others = known.lines().filter(|line| !line.ends_with(&name)).map(|line| line.to_owned() + "\n");
-        write(&list, &(others.collect::<String>() + &line_of(text) + "\n"), PLAIN)
+        let others = known
+            .lines()
+            .filter(|line| !line.ends_with(&name))
+            .map(|line| line.to_owned() + "\n");
+        write(
+            &list,
+            &(others.collect::<String>() + &line_of(text) + "\n"),
+            PLAIN,
+        )
     }
 }

@@ -21,15 +21,22 @@ pub struct SiteValues<T> {
 impl<T: FromStr<Err: Display>> FromStr for SiteValues<T> {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let (site, members) =
-            text.split_once('=').ok_or("write SITE=ADDRESS; separate several addresses with commas")?;
+        let (site, members) = text
+            .split_once('=')
+            .ok_or("write SITE=ADDRESS; separate several addresses with commas")?;
         let site = site.parse().map_err(|error| format!("{error}"))?;
         let member = |member: &str| {
             let member = member.trim();
-            let bare = member.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(member);
+            let bare = member
+                .strip_prefix('[')
+                .and_then(|rest| rest.strip_suffix(']'))
+                .unwrap_or(member);
             bare.parse().map_err(|error| format!("`{member}`: {error}"))
         };
-        Ok(Self { site, members: members.split(',').map(member).collect::<Result<_, _>>()? })
+        Ok(Self {
+            site,
+            members: members.split(',').map(member).collect::<Result<_, _>>()?,
+        })
     }
 }
 
@@ -78,7 +85,9 @@ pub(crate) enum DraftError {
     /// A second entrance has no site.
     #[error("--second-address belongs to the second site; add another --site")]
     NoSecondSite,
-    #[error("--second-address {0}: clients cannot reach it; write a public address of the second site")]
+    #[error(
+        "--second-address {0}: clients cannot reach it; write a public address of the second site"
+    )]
     LocalSecondAddress(IpAddr),
     /// An option names an unknown site.
     #[error("--{option} {site}=...: there is no --site {site}")]
@@ -112,12 +121,16 @@ pub(crate) enum DraftError {
         hosts: usize,
     },
     /// The Redis URL contains characters that a TOML string would need to escape.
-    #[error("--redis: write a URL like redis://10.3.0.9:6379/0, without quotes, backslashes or spaces")]
+    #[error(
+        "--redis: write a URL like redis://10.3.0.9:6379/0, without quotes, backslashes or spaces"
+    )]
     Redis,
     /// No public authority issues certificates for this name.
     #[error("--https {}: write a public host name like meet.example.org, without scheme, port or wildcard", twinsite_diagnostics::one_line(.0))]
     HttpsHost(String),
-    #[error("--turn: write a public host name like turn.example.org, which is not among those of --https")]
+    #[error(
+        "--turn: write a public host name like turn.example.org, which is not among those of --https"
+    )]
     TurnHost,
 }
 
@@ -141,13 +154,19 @@ impl SpecDraft {
 
     fn check(&self) -> Result<(), DraftError> {
         let exists = |site: &SiteName| self.sites.iter().any(|known| known.site == *site);
-        let unknown = |option, site: &SiteName| DraftError::UnknownSite { option, site: site.clone() };
+        let unknown = |option, site: &SiteName| DraftError::UnknownSite {
+            option,
+            site: site.clone(),
+        };
         for group in &self.instances {
             if !exists(&group.site) {
                 return Err(unknown("instance", &group.site));
             }
             if self.service != ServiceKind::Web
-                && !self.announced.iter().any(|announced| announced.site == group.site)
+                && !self
+                    .announced
+                    .iter()
+                    .any(|announced| announced.site == group.site)
             {
                 return Err(DraftError::NothingAnnounced(group.site.clone()));
             }
@@ -161,7 +180,11 @@ impl SpecDraft {
         if let Some(floating) = &self.floating {
             self.check_floating(floating)?;
         }
-        if let Some(host) = self.https.iter().find(|host| !is_public_host(host) || host.starts_with('*')) {
+        if let Some(host) = self
+            .https
+            .iter()
+            .find(|host| !is_public_host(host) || host.starts_with('*'))
+        {
             return Err(DraftError::HttpsHost(host.clone()));
         }
         if self.turn.as_ref().is_some_and(|host| {
@@ -171,11 +194,22 @@ impl SpecDraft {
         }) {
             return Err(DraftError::TurnHost);
         }
-        let is_plain = |url: &String| url.chars().all(|c| c.is_ascii_graphic() && c != '"' && c != '\\');
-        if self.acme_directory.as_ref().is_some_and(|url| !is_plain(url) || !url.starts_with("https://")) {
+        let is_plain = |url: &String| {
+            url.chars()
+                .all(|c| c.is_ascii_graphic() && c != '"' && c != '\\')
+        };
+        if self
+            .acme_directory
+            .as_ref()
+            .is_some_and(|url| !is_plain(url) || !url.starts_with("https://"))
+        {
             return Err(DraftError::AcmeDirectory);
         }
-        if self.redis.as_ref().is_some_and(|url| !is_plain(url)) { Err(DraftError::Redis) } else { Ok(()) }
+        if self.redis.as_ref().is_some_and(|url| !is_plain(url)) {
+            Err(DraftError::Redis)
+        } else {
+            Ok(())
+        }
     }
 
     fn check_floating(&self, floating: &FloatingIpDraft) -> Result<(), DraftError> {
@@ -184,34 +218,58 @@ impl SpecDraft {
         }
         let is_local = |address: &IpAddr| match address {
             IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local(),
-            IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
+            IpAddr::V6(v6) => {
+                v6.is_loopback() || v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some()
+            }
         };
         if let Some(address) = floating.second.filter(is_local) {
             return Err(DraftError::LocalSecondAddress(address));
         }
         if !floating.provider.is_routed() {
-            return floating.interface.as_ref().map(|_| ()).ok_or(DraftError::NoInterface);
+            return floating
+                .interface
+                .as_ref()
+                .map(|_| ())
+                .ok_or(DraftError::NoInterface);
         }
         let unnamed = self.sites.iter().find(|site| {
-            let named = floating.servers.iter().find(|servers| servers.site == site.site);
+            let named = floating
+                .servers
+                .iter()
+                .find(|servers| servers.site == site.site);
             named.is_none_or(|named| named.members.len() != site.members.len())
         });
         unnamed.map_or(Ok(()), |site| {
             let (provider, hosts) = (floating.provider.as_str(), site.members.len());
-            Err(DraftError::UnnamedServers { provider, site: site.site.clone(), hosts })
+            Err(DraftError::UnnamedServers {
+                provider,
+                site: site.site.clone(),
+                hosts,
+            })
         })
     }
 
     /// Returns the routing provider's name for a host.
     fn server(&self, site: &SiteName, number: usize) -> Option<&ServerName> {
-        let floating = self.floating.as_ref().filter(|floating| floating.provider.is_routed())?;
-        floating.servers.iter().find(|servers| servers.site == *site)?.members.get(number)
+        let floating = self
+            .floating
+            .as_ref()
+            .filter(|floating| floating.provider.is_routed())?;
+        floating
+            .servers
+            .iter()
+            .find(|servers| servers.site == *site)?
+            .members
+            .get(number)
     }
 
     fn write_parts(&self, text: &mut String) -> std::fmt::Result {
         for group in &self.sites {
             write!(text, "\n[[site]]\nname = \"{}\"\n", group.site)?;
-            let announced = self.announced.iter().find(|announced| announced.site == group.site);
+            let announced = self
+                .announced
+                .iter()
+                .find(|announced| announced.site == group.site);
             if let Some(address) = announced.and_then(|group| group.members.first()) {
                 writeln!(
                     text,
@@ -220,7 +278,11 @@ impl SpecDraft {
             }
         }
         if let Some(witness) = &self.witness {
-            write!(text, "\n[[site]]\nname = \"{}\"\nwitness = true\n", witness.site)?;
+            write!(
+                text,
+                "\n[[site]]\nname = \"{}\"\nwitness = true\n",
+                witness.site
+            )?;
         }
         let serving = self.sites.iter().map(|group| (group, false));
         let mut id = 0;
@@ -228,7 +290,11 @@ impl SpecDraft {
             for (number, host) in group.members.iter().enumerate() {
                 id += 1;
                 let site = &group.site;
-                write!(text, "\n[[node]]\nid = {id}\nname = \"{site}-{}\"\nsite = \"{site}\"\n", number + 1)?;
+                write!(
+                    text,
+                    "\n[[node]]\nid = {id}\nname = \"{site}-{}\"\nsite = \"{site}\"\n",
+                    number + 1
+                )?;
                 if is_witness {
                     text.push_str("kind = \"witness\"\n");
                 }
@@ -274,11 +340,23 @@ impl SpecDraft {
     }
 
     fn write_floating(&self, text: &mut String, floating: &FloatingIpDraft) -> std::fmt::Result {
-        let FloatingIpDraft { address, provider, interface, .. } = floating;
+        let FloatingIpDraft {
+            address,
+            provider,
+            interface,
+            ..
+        } = floating;
         let interface = interface.as_ref().map_or(LOOPBACK, InterfaceName::as_str);
-        let ports =
-            if self.https.is_empty() { "ports = [80]" } else { "ports = [80, 443]\ntls_ports = [443]" };
-        let sites: Vec<_> = self.sites.iter().map(|group| format!("\"{}\"", group.site)).collect();
+        let ports = if self.https.is_empty() {
+            "ports = [80]"
+        } else {
+            "ports = [80, 443]\ntls_ports = [443]"
+        };
+        let sites: Vec<_> = self
+            .sites
+            .iter()
+            .map(|group| format!("\"{}\"", group.site))
+            .collect();
         write!(
             text,
             "\n# The address that clients use. Do not add it to any host's network configuration.\n\
@@ -292,7 +370,9 @@ impl SpecDraft {
             provider.as_str(),
             sites.join(", ")
         )?;
-        let (Some(second), Some(standby)) = (floating.second, self.sites.get(1)) else { return Ok(()) };
+        let (Some(second), Some(standby)) = (floating.second, self.sites.get(1)) else {
+            return Ok(());
+        };
         write!(
             text,
             "\n# A second entrance to the same service. Clients take it while the first is silent.\n\
@@ -305,9 +385,18 @@ impl SpecDraft {
                 standby.site
             );
         }
-        let sites: Vec<_> = sites.iter().cycle().skip(1).take(sites.len()).cloned().collect();
+        let sites: Vec<_> = sites
+            .iter()
+            .cycle()
+            .skip(1)
+            .take(sites.len())
+            .cloned()
+            .collect();
         let (provider, sites) = (provider.as_str(), sites.join(", "));
-        writeln!(text, "provider = \"{provider}\"\ninterface = \"{interface}\"\nsites = [{sites}]")
+        writeln!(
+            text,
+            "provider = \"{provider}\"\ninterface = \"{interface}\"\nsites = [{sites}]"
+        )
     }
 }
 
@@ -333,13 +422,35 @@ mod tests {
 
     #[test]
     fn turn_shares_port_443_under_a_name_with_its_own_certificate() {
-        let (https, turn) = (vec!["meet.example.org".to_owned()], Some("turn.example.org".to_owned()));
-        let shared = SpecDraft { service: ServiceKind::Edumeet4, https, turn, ..draft() };
+        let (https, turn) = (
+            vec!["meet.example.org".to_owned()],
+            Some("turn.example.org".to_owned()),
+        );
+        let shared = SpecDraft {
+            service: ServiceKind::Edumeet4,
+            https,
+            turn,
+            ..draft()
+        };
         let spec = spec::from_toml(&shared.to_toml().unwrap()).unwrap();
-        assert_eq!((spec.acme_certificates().len(), spec.tcp_routes[0].upstreams.len()), (2, 3));
-        assert!(spec::validate::warnings(&spec).iter().all(|finding| !finding.to_string().contains("turn")));
         assert_eq!(
-            SpecDraft { turn: Some("Meet.example.org".to_owned()), ..shared }.to_toml(),
+            (
+                spec.acme_certificates().len(),
+                spec.tcp_routes[0].upstreams.len()
+            ),
+            (2, 3)
+        );
+        assert!(
+            spec::validate::warnings(&spec)
+                .iter()
+                .all(|finding| !finding.to_string().contains("turn"))
+        );
+        assert_eq!(
+            SpecDraft {
+                turn: Some("Meet.example.org".to_owned()),
+                ..shared
+            }
+            .to_toml(),
             Err(DraftError::TurnHost)
         );
     }
@@ -348,9 +459,15 @@ mod tests {
         SpecDraft {
             cluster: ClusterName::new("meet").unwrap(),
             profile: Profile::Wan,
-            sites: vec![group("gra=10.1.0.1,10.1.0.2"), group("sbg=10.2.0.1,10.2.0.2")],
+            sites: vec![
+                group("gra=10.1.0.1,10.1.0.2"),
+                group("sbg=10.2.0.1,10.2.0.2"),
+            ],
             witness: Some(group("wit=10.3.0.1")),
-            instances: vec![group("gra=10.1.0.1:3443"), group("sbg=10.2.0.1:3443,10.2.0.2:3443")],
+            instances: vec![
+                group("gra=10.1.0.1:3443"),
+                group("sbg=10.2.0.1:3443,10.2.0.2:3443"),
+            ],
             announced: vec![group("gra=192.0.2.10"), group("sbg=198.51.100.10")],
             floating: Some(FloatingIpDraft {
                 second: None,
@@ -372,7 +489,14 @@ mod tests {
         let spec = spec::from_toml(&draft().to_toml().unwrap()).unwrap();
         let names: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"]);
-        assert_eq!((spec.upstreams.len(), spec.floating_ips.len(), spec.routes.len()), (3, 1, 2));
+        assert_eq!(
+            (
+                spec.upstreams.len(),
+                spec.floating_ips.len(),
+                spec.routes.len()
+            ),
+            (3, 1, 2)
+        );
         assert!(!spec.nodes[4].kind.serves() && spec.nodes[4].http.is_empty());
         assert_eq!(spec::validate::warnings(&spec), []);
 
@@ -385,53 +509,123 @@ mod tests {
         };
         assert!(spec::from_toml(&small.to_toml().unwrap()).is_ok());
 
-        let servers = vec![group("gra=ns1.example,ns2.example"), group("sbg=ns3.example,ns4.example")];
+        let servers = vec![
+            group("gra=ns1.example,ns2.example"),
+            group("sbg=ns3.example,ns4.example"),
+        ];
         let floating = draft().floating.unwrap();
-        let routed = FloatingIpDraft { provider: ProviderKind::Ovh, interface: None, servers, ..floating };
-        for (second, provider) in [("2001:db8::2", ProviderKind::Fixed), ("198.51.100.2", ProviderKind::Ovh)]
-        {
-            let floating = Some(FloatingIpDraft { second: second.parse().ok(), ..routed.clone() });
-            let spec = spec::from_toml(&SpecDraft { floating, ..draft() }.to_toml().unwrap()).unwrap();
+        let routed = FloatingIpDraft {
+            provider: ProviderKind::Ovh,
+            interface: None,
+            servers,
+            ..floating
+        };
+        for (second, provider) in [
+            ("2001:db8::2", ProviderKind::Fixed),
+            ("198.51.100.2", ProviderKind::Ovh),
+        ] {
+            let floating = Some(FloatingIpDraft {
+                second: second.parse().ok(),
+                ..routed.clone()
+            });
+            let spec = spec::from_toml(
+                &SpecDraft {
+                    floating,
+                    ..draft()
+                }
+                .to_toml()
+                .unwrap(),
+            )
+            .unwrap();
             let second = &spec.floating_ips[1];
-            assert_eq!((second.provider, spec.owner_sites(second)[0].as_str()), (provider, "sbg"));
+            assert_eq!(
+                (second.provider, spec.owner_sites(second)[0].as_str()),
+                (provider, "sbg")
+            );
         }
-        let routed = SpecDraft { floating: Some(routed), ..draft() };
+        let routed = SpecDraft {
+            floating: Some(routed),
+            ..draft()
+        };
         let spec = spec::from_toml(&routed.to_toml().unwrap()).unwrap();
-        assert_eq!(spec.nodes[3].provider_server.as_ref().unwrap().to_string(), "ns4.example");
+        assert_eq!(
+            spec.nodes[3].provider_server.as_ref().unwrap().to_string(),
+            "ns4.example"
+        );
         assert_eq!(spec::validate::warnings(&spec), []);
     }
 
     #[test]
     fn one_option_sets_up_automatic_https() {
-        let https = SpecDraft { https: vec!["meet.example.org".to_owned()], ..draft() };
+        let https = SpecDraft {
+            https: vec!["meet.example.org".to_owned()],
+            ..draft()
+        };
         let spec = spec::from_toml(&https.to_toml().unwrap()).unwrap();
         assert_eq!(spec::validate::warnings(&spec), []);
-        assert_eq!((spec.acme_certificates().len(), &spec.floating_ips[0].tls_ports[..]), (1, &[443][..]));
+        assert_eq!(
+            (
+                spec.acme_certificates().len(),
+                &spec.floating_ips[0].tls_ports[..]
+            ),
+            (1, &[443][..])
+        );
         assert!(spec.routes[0].redirect.is_some());
-        for wrong in ["https://meet.example.org", "meet", "*.example.org", "a\".example.org"] {
-            let error = SpecDraft { https: vec![wrong.to_owned()], ..draft() }.to_toml().unwrap_err();
+        for wrong in [
+            "https://meet.example.org",
+            "meet",
+            "*.example.org",
+            "a\".example.org",
+        ] {
+            let error = SpecDraft {
+                https: vec![wrong.to_owned()],
+                ..draft()
+            }
+            .to_toml()
+            .unwrap_err();
             assert_eq!(error, DraftError::HttpsHost(wrong.to_owned()));
         }
     }
 
     #[test]
     fn each_component_of_edumeet_4_has_its_own_upstreams() {
-        let instances = vec![group("gra=10.1.0.1:8443,10.1.0.1:8445"), group("sbg=10.2.0.1:8443")];
-        let text = SpecDraft { service: ServiceKind::Edumeet4, instances, ..draft() }.to_toml().unwrap();
+        let instances = vec![
+            group("gra=10.1.0.1:8443,10.1.0.1:8445"),
+            group("sbg=10.2.0.1:8443"),
+        ];
+        let text = SpecDraft {
+            service: ServiceKind::Edumeet4,
+            instances,
+            ..draft()
+        }
+        .to_toml()
+        .unwrap();
         let spec = spec::from_toml(&text).unwrap();
         let addresses = |route: &str| {
-            let route = spec.routes.iter().find(|known| known.name.as_str() == route).unwrap();
+            let route = spec
+                .routes
+                .iter()
+                .find(|known| known.name.as_str() == route)
+                .unwrap();
             route
                 .upstreams
                 .iter()
                 .map(|name| spec.upstream(name).unwrap().address.as_str())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(addresses("signalling"), ["10.1.0.1:8443", "10.1.0.1:8445", "10.2.0.1:8443"]);
+        assert_eq!(
+            addresses("signalling"),
+            ["10.1.0.1:8443", "10.1.0.1:8445", "10.2.0.1:8443"]
+        );
         assert_eq!(addresses("management"), ["10.1.0.1:3030", "10.2.0.1:3030"]);
         assert_eq!(addresses("client"), ["10.1.0.1:8081", "10.2.0.1:8081"]);
         let warnings = spec::validate::warnings(&spec);
-        assert!(warnings.iter().all(|warning| warning.key.ends_with("tls.verify")), "{warnings:?}");
+        assert!(
+            warnings
+                .iter()
+                .all(|warning| warning.key.ends_with("tls.verify")),
+            "{warnings:?}"
+        );
     }
 
     #[test]
@@ -442,7 +636,8 @@ mod tests {
             draft.to_toml().unwrap_err().to_string()
         };
         assert!(
-            error_after(&|draft| draft.instances[0].site = "rbx".parse().unwrap()).contains("no --site rbx")
+            error_after(&|draft| draft.instances[0].site = "rbx".parse().unwrap())
+                .contains("no --site rbx")
         );
         assert!(error_after(&|draft| draft.announced.truncate(1)).contains("--announce sbg="));
         let floating = |draft: &mut SpecDraft, change: &dyn Fn(&mut FloatingIpDraft)| {
@@ -450,10 +645,16 @@ mod tests {
         };
         let provider = ProviderKind::Ovh;
         assert!(
-            error_after(&|draft| floating(draft, &|ip| ip.provider = provider)).contains("--server gra=")
+            error_after(&|draft| floating(draft, &|ip| ip.provider = provider))
+                .contains("--server gra=")
         );
-        assert!(error_after(&|draft| floating(draft, &|ip| ip.interface = None)).contains("--interface"));
-        assert!(error_after(&|draft| draft.redis = Some("redis://a\"b".to_owned())).contains("--redis"));
+        assert!(
+            error_after(&|draft| floating(draft, &|ip| ip.interface = None))
+                .contains("--interface")
+        );
+        assert!(
+            error_after(&|draft| draft.redis = Some("redis://a\"b".to_owned())).contains("--redis")
+        );
         for wrong in ["gra", "gra=", "gra=10.1.0", "Gra=10.1.0.1", "gra=10.1.0.1,"] {
             assert!(wrong.parse::<SiteValues<IpAddr>>().is_err(), "{wrong}");
         }
@@ -470,10 +671,23 @@ mod tests {
             ..draft()
         };
         assert_eq!(web.to_toml(), Err(DraftError::NeedlessAnnouncement));
-        let text = SpecDraft { announced: Vec::new(), ..web }.to_toml().unwrap();
-        assert!(["meet", "room", "announce", "socket.io"].iter().all(|word| !text.contains(word)), "{text}");
+        let text = SpecDraft {
+            announced: Vec::new(),
+            ..web
+        }
+        .to_toml()
+        .unwrap();
+        assert!(
+            ["meet", "room", "announce", "socket.io"]
+                .iter()
+                .all(|word| !text.contains(word)),
+            "{text}"
+        );
         let spec = spec::from_toml(&text).unwrap();
         assert_eq!(spec::validate::warnings(&spec), []);
-        assert_eq!(spec.acme.unwrap().directory, "https://acme.example.org/directory");
+        assert_eq!(
+            spec.acme.unwrap().directory,
+            "https://acme.example.org/directory"
+        );
     }
 }

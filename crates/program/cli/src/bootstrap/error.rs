@@ -30,7 +30,10 @@ pub enum ClusterFolderError {
     Exists(PathBuf),
     /// The certificate authority is damaged or belongs to another cluster.
     #[error("{}: {source}; if the certificate authority is lost, create the cluster in another folder", path.display())]
-    Authority { path: PathBuf, source: IssuanceError },
+    Authority {
+        path: PathBuf,
+        source: IssuanceError,
+    },
     /// A certificate cannot be issued.
     #[error(transparent)]
     Certificate(#[from] IssuanceError),
@@ -54,7 +57,11 @@ pub enum ClusterFolderError {
     OtherCluster(PathBuf),
     /// The specification names a removed node.
     #[error("{}: {name} with id {id} was removed; delete it from the specification, or give it a new id", path.display())]
-    Removed { path: PathBuf, name: NodeName, id: NodeId },
+    Removed {
+        path: PathBuf,
+        name: NodeName,
+        id: NodeId,
+    },
     /// A person's newest certificate is withdrawn.
     #[error(
         "{name} is withdrawn, and gets no certificate; `twinsite credentials issue {name} --role {role}` admits this person again"
@@ -135,7 +142,9 @@ pub enum InvitationError {
         why: String,
     },
     /// The server's certificate does not match the token.
-    #[error("the server at {0} did not issue this token, so no data was sent or written; invite again")]
+    #[error(
+        "the server at {0} did not issue this token, so no data was sent or written; invite again"
+    )]
     ForeignServer(SocketAddr),
     /// The token was already used, or belongs to another invitation.
     #[error("refused: {0}")]

@@ -33,18 +33,25 @@ impl ClusterFolder {
     }
 
     /// Whether the newest certificate of a node or a person is withdrawn. A person is the same in every role.
-    pub fn is_withdrawn(&self, spec: &ClusterSpec, holder: &Principal) -> Result<bool, ClusterFolderError> {
+    pub fn is_withdrawn(
+        &self,
+        spec: &ClusterSpec,
+        holder: &Principal,
+    ) -> Result<bool, ClusterFolderError> {
         let withdrawn = self.exclusions()?.withdrawn;
         if withdrawn.is_empty() {
             return Ok(false);
         }
         let is_holder = |written: &str| match holder {
             Principal::Node(_) => written == holder.to_string(),
-            Principal::Person(_, name) => {
-                written.split_once(' ').is_some_and(|(role, other)| role != "node" && other == name.as_str())
-            }
+            Principal::Person(_, name) => written
+                .split_once(' ')
+                .is_some_and(|(role, other)| role != "node" && other == name.as_str()),
         };
-        let newest = self.issued(spec)?.into_iter().rfind(|issued| is_holder(&issued.holder));
+        let newest = self
+            .issued(spec)?
+            .into_iter()
+            .rfind(|issued| is_holder(&issued.holder));
         Ok(newest
             .and_then(|newest| newest.serial.parse().ok())
             .is_some_and(|serial| withdrawn.contains_key(&serial)))
@@ -58,7 +65,10 @@ impl ClusterFolder {
     }
 
     /// Returns a specification without the nodes that were removed after it was saved.
-    pub fn without_removed(&self, mut spec: ClusterSpec) -> Result<ClusterSpec, ClusterFolderError> {
+    pub fn without_removed(
+        &self,
+        mut spec: ClusterSpec,
+    ) -> Result<ClusterSpec, ClusterFolderError> {
         let removed = self.exclusions()?.removed;
         spec.nodes.retain(|node| !removed.contains_key(&node.id));
         Ok(spec)

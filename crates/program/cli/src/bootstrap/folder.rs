@@ -67,10 +67,20 @@ pub(crate) fn default_folder() -> PathBuf {
 
 pub(super) fn folder_in(directory: &Path) -> PathBuf {
     let is_cluster = |entry: &fs::DirEntry| {
-        ["cluster.toml", "hosts", "people"].iter().all(|it| entry.path().join(it).exists())
+        ["cluster.toml", "hosts", "people"]
+            .iter()
+            .all(|it| entry.path().join(it).exists())
     };
-    let others = (!directory.join("meet").exists()).then(|| fs::read_dir(directory).ok()).flatten();
-    match &others.into_iter().flatten().flatten().filter(is_cluster).collect::<Vec<_>>()[..] {
+    let others = (!directory.join("meet").exists())
+        .then(|| fs::read_dir(directory).ok())
+        .flatten();
+    match &others
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(is_cluster)
+        .collect::<Vec<_>>()[..]
+    {
         [only] => only.file_name().into(),
         _ => "meet".into(),
     }
@@ -79,7 +89,11 @@ pub(super) fn folder_in(directory: &Path) -> PathBuf {
 impl ClusterFolder {
     /// Refers to the folder at this path, which need not exist.
     pub fn at(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into(), lists_instances: true, is_quiet: false }
+        Self {
+            root: root.into(),
+            lists_instances: true,
+            is_quiet: false,
+        }
     }
 
     /// Prints a warning about a side effect, or about a step that was skipped.
@@ -98,9 +112,9 @@ impl ClusterFolder {
         folder(&self.root)?;
         let path = self.spec_file();
         match OpenOptions::new().write(true).create_new(true).open(&path) {
-            Ok(mut file) => {
-                file.write_all(text.as_bytes()).map_err(|source| ClusterFolderError::File { path, source })
-            }
+            Ok(mut file) => file
+                .write_all(text.as_bytes())
+                .map_err(|source| ClusterFolderError::File { path, source }),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(ClusterFolderError::Exists(path))
             }
@@ -129,11 +143,19 @@ impl ClusterFolder {
         let holder = Principal::Person(Role::Admin, owner.clone());
         if self.is_withdrawn(spec, &holder)? {
             self.warn(&format!("{owner} is withdrawn, and gets no certificate"));
-            return Ok(GeneratedFiles { hosts, client: self.admin() });
+            return Ok(GeneratedFiles {
+                hosts,
+                client: self.admin(),
+            });
         }
         let home = self.write_person(spec, authority, owner)?;
-        self.ensure_identity(spec, &home, "client", &holder, || authority.person(Role::Admin, owner))?;
-        Ok(GeneratedFiles { hosts, client: Some(home.join("client.toml")) })
+        self.ensure_identity(spec, &home, "client", &holder, || {
+            authority.person(Role::Admin, owner)
+        })?;
+        Ok(GeneratedFiles {
+            hosts,
+            client: Some(home.join("client.toml")),
+        })
     }
 
     /// Generates each host's files from a specification. Returns the hosts with their folders.
@@ -144,7 +166,11 @@ impl ClusterFolder {
         authority: &CertificateAuthority,
     ) -> Result<Vec<(NodeSpec, PathBuf)>, ClusterFolderError> {
         let exclusions = self.exclusions()?;
-        if let Some(node) = spec.nodes.iter().find(|node| exclusions.removed.contains_key(&node.id)) {
+        if let Some(node) = spec
+            .nodes
+            .iter()
+            .find(|node| exclusions.removed.contains_key(&node.id))
+        {
             return Err(ClusterFolderError::Removed {
                 path: self.exclusions_file(),
                 name: node.name.clone(),
@@ -155,25 +181,39 @@ impl ClusterFolder {
         let is_new = !self.has_run();
         // A host checks its file strictly. It learns the entries of lost nodes from the cluster.
         let valid = spec.without_orphans();
-        let text = &if valid == *spec { text.to_owned() } else { text_of(text, &valid)? };
+        let text = &if valid == *spec {
+            text.to_owned()
+        } else {
+            text_of(text, &valid)?
+        };
         let mut hosts = Vec::new();
         for node in &spec.nodes {
             let home = self.host(&node.name);
             let credentials = home.join("credentials");
             folder(&credentials)?;
             // `scp -r HOST/.` gives the folder's mode to /etc/twinsite, which the service's group has to enter.
-            fs::set_permissions(&home, Permissions::from_mode(HOST_FOLDER))
-                .map_err(|source| ClusterFolderError::File { path: home.clone(), source })?;
+            fs::set_permissions(&home, Permissions::from_mode(HOST_FOLDER)).map_err(|source| {
+                ClusterFolderError::File {
+                    path: home.clone(),
+                    source,
+                }
+            })?;
             self.write_generated(&home.join("cluster.toml"), text)?;
             // An empty list is written too, so that it replaces that of a former cluster on the same host.
-            self.write_generated(&home.join(exclusions_file::NAME), &exclusions_file::to_text(&exclusions))?;
+            self.write_generated(
+                &home.join(exclusions_file::NAME),
+                &exclusions_file::to_text(&exclusions),
+            )?;
             write(&credentials.join("ca.pem"), authority.pem(), PLAIN)?;
             let (holder, addresses) = (Principal::Node(node.id), addresses(node));
             self.ensure_identity(spec, &credentials, "node", &holder, || {
                 authority.node(node.id, &addresses)
             })?;
             // For root on that host.
-            self.write_generated(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?)?;
+            self.write_generated(
+                &home.join("client.toml"),
+                &client_toml(spec, "credentials/", "node")?,
+            )?;
             let config = home.join("node.toml");
             if !config.exists() {
                 let own = node_toml(
@@ -193,42 +233,66 @@ impl ClusterFolder {
     pub fn join_only(&self, name: &NodeName) -> Result<(), ClusterFolderError> {
         let config = self.host(name).join("node.toml");
         let text = read(&config)?;
-        let kept: Vec<_> = text.lines().filter(|line| !line.starts_with("bootstrap")).collect();
+        let kept: Vec<_> = text
+            .lines()
+            .filter(|line| !line.starts_with("bootstrap"))
+            .collect();
         write(&config, &(kept.join("\n") + "\n"), PLAIN)
     }
 
     /// Moves a host's metrics listener to the address of its new machine.
-    pub fn move_host(&self, name: &NodeName, from: IpAddr, to: IpAddr) -> Result<(), ClusterFolderError> {
+    pub fn move_host(
+        &self,
+        name: &NodeName,
+        from: IpAddr,
+        to: IpAddr,
+    ) -> Result<(), ClusterFolderError> {
         let config = self.host(name).join("node.toml");
-        let Ok(mut document) = read(&config)?.parse::<toml_edit::DocumentMut>() else { return Ok(()) };
+        let Ok(mut document) = read(&config)?.parse::<toml_edit::DocumentMut>() else {
+            return Ok(());
+        };
         let listen = document
             .get("metrics")
             .and_then(|metrics| metrics.get("listen")?.as_str()?.parse::<SocketAddr>().ok());
-        let Some(listen) = listen.filter(|listen| listen.ip() == from) else { return Ok(()) };
-        document["metrics"]["listen"] = toml_edit::value(SocketAddr::new(to, listen.port()).to_string());
+        let Some(listen) = listen.filter(|listen| listen.ip() == from) else {
+            return Ok(());
+        };
+        document["metrics"]["listen"] =
+            toml_edit::value(SocketAddr::new(to, listen.port()).to_string());
         write(&config, &document.to_string(), PLAIN)
     }
 
     /// Returns a node as the folder last knew it. The files of its host outlast its removal.
     pub fn former_node(&self, name: &NodeName) -> Option<NodeSpec> {
         let files = [self.spec_file(), self.host(name).join("cluster.toml")];
-        files.iter().find_map(|file| read_stored_cluster(file).ok()?.node_named(name).cloned())
+        files
+            .iter()
+            .find_map(|file| read_stored_cluster(file).ok()?.node_named(name).cloned())
     }
 
     /// Writes the members' addresses into each person's client file.
     pub fn update_clients(&self, spec: &ClusterSpec) -> Result<(), ClusterFolderError> {
         for person in fs::read_dir(self.people()).into_iter().flatten().flatten() {
             let path = person.path().join("client.toml");
-            let Some(mut document) =
-                read(&path).ok().and_then(|text| text.parse::<toml_edit::DocumentMut>().ok())
+            let Some(mut document) = read(&path)
+                .ok()
+                .and_then(|text| text.parse::<toml_edit::DocumentMut>().ok())
             else {
                 continue;
             };
             let members: Vec<_> = spec.nodes.iter().map(|node| node.api.to_string()).collect();
-            let listed = document.get("endpoints").and_then(|it| it.as_array()).into_iter().flatten();
-            let listed: Vec<_> = listed.filter_map(|it| it.as_str()).map(str::to_owned).collect();
+            let listed = document
+                .get("endpoints")
+                .and_then(|it| it.as_array())
+                .into_iter()
+                .flatten();
+            let listed: Vec<_> = listed
+                .filter_map(|it| it.as_str())
+                .map(str::to_owned)
+                .collect();
             // A file with one endpoint, or with tunnels, is the person's own choice.
-            if listed.len() > 1 && listed != members && listed.iter().any(|it| members.contains(it)) {
+            if listed.len() > 1 && listed != members && listed.iter().any(|it| members.contains(it))
+            {
                 document["endpoints"] = toml_edit::value(toml_edit::Array::from_iter(members));
                 write(&path, &document.to_string(), PLAIN)?;
             }
@@ -250,13 +314,19 @@ impl ClusterFolder {
         if spec.node_named(name).is_none() {
             let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
             let (root, known) = (self.root.clone(), known.join(", "));
-            return Err(ClusterFolderError::UnknownHost { root, name: name.clone(), known });
+            return Err(ClusterFolderError::UnknownHost {
+                root,
+                name: name.clone(),
+                known,
+            });
         }
         let open = HOST_FILES.iter().map(|(file, _)| *file);
         // The joining host generates its own key and requests its certificate.
         let open = open.filter(|file| ![HOST_CERTIFICATE, HOST_KEY].contains(file));
         let files = open.map(str::to_owned).chain(self.secrets_of(name));
-        files.map(|file| read(&self.host(name).join(&file)).map(|text| (file, text))).collect()
+        files
+            .map(|file| read(&self.host(name).join(&file)).map(|text| (file, text)))
+            .collect()
     }
 
     /// Issues a certificate for a user or program. Returns the folder with its files.
@@ -295,8 +365,15 @@ impl ClusterFolder {
         holder: &Principal,
         make: impl FnOnce() -> Result<IssuedCertificate, IssuanceError>,
     ) -> Result<(), ClusterFolderError> {
-        let (cert, key) = (home.join(format!("{name}.pem")), home.join(format!("{name}.key")));
-        let is_usable = match TlsCredentials::load(&TlsConfig { ca: home.join("ca.pem"), cert, key }) {
+        let (cert, key) = (
+            home.join(format!("{name}.pem")),
+            home.join(format!("{name}.key")),
+        );
+        let is_usable = match TlsCredentials::load(&TlsConfig {
+            ca: home.join("ca.pem"),
+            cert,
+            key,
+        }) {
             Ok(present) => {
                 let is_current = |status: CertificateStatus| {
                     status.signed
@@ -350,7 +427,8 @@ impl ClusterFolder {
 
 /// Returns the text of a specification, with the comments of an earlier text if possible.
 pub(crate) fn text_of(earlier: &str, spec: &ClusterSpec) -> Result<String, ClusterFolderError> {
-    update_text(earlier, spec).map_or_else(|| spec::to_toml(spec).map_err(ClusterFolderError::Spec), Ok)
+    update_text(earlier, spec)
+        .map_or_else(|| spec::to_toml(spec).map_err(ClusterFolderError::Spec), Ok)
 }
 
 /// Returns a node's peer and API addresses.
@@ -378,7 +456,12 @@ fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, t
 }
 
 /// Returns the initial `node.toml` of a host.
-fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instances: bool) -> String {
+fn node_toml(
+    spec: &ClusterSpec,
+    node: &NodeSpec,
+    bootstrap: bool,
+    lists_instances: bool,
+) -> String {
     let mut text = format!(
         "# {0}: local configuration of this host. Paths are relative to this file.\n\
          node = \"{0}\"\n\
@@ -390,17 +473,34 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instanc
     }
     text += "data = \"/var/lib/twinsite\"\n\n[tls]\nca = \"credentials/ca.pem\"\n";
     text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");
-    text += &format!("[metrics]\nlisten = \"{}\"\n", SocketAddr::new(node.peer.ip(), METRICS_PORT));
-    let is_here = |address: &str| address.parse().is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip());
-    if lists_instances && spec.http_upstreams().any(|upstream| is_here(&upstream.address)) {
+    text += &format!(
+        "[metrics]\nlisten = \"{}\"\n",
+        SocketAddr::new(node.peer.ip(), METRICS_PORT)
+    );
+    let is_here = |address: &str| {
+        address
+            .parse()
+            .is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip())
+    };
+    if lists_instances
+        && spec
+            .http_upstreams()
+            .any(|upstream| is_here(&upstream.address))
+    {
         // Nodes with loopback addresses share a machine.
         let own = Some(node.peer.ip()).filter(IpAddr::is_loopback);
-        let listen = SocketAddr::new(own.unwrap_or(std::net::Ipv4Addr::LOCALHOST.into()), ANNOUNCE_PORT);
+        let listen = SocketAddr::new(
+            own.unwrap_or(std::net::Ipv4Addr::LOCALHOST.into()),
+            ANNOUNCE_PORT,
+        );
         text += &format!(
             "\n[announce]                       # where config.js reports its announcedIp\nlisten = \"{listen}\"\n"
         );
     }
-    for upstream in spec.http_upstreams().filter(|upstream| lists_instances && is_here(&upstream.address)) {
+    for upstream in spec
+        .http_upstreams()
+        .filter(|upstream| lists_instances && is_here(&upstream.address))
+    {
         let name = &upstream.name;
         text += &format!(
             "\n[[instance]]                     # a meeting instance on this host, and where it reads its announcedIp\n\
@@ -409,7 +509,10 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instanc
     }
     let uses = |kind| spec.floating_ips.iter().any(|ip| ip.provider == kind);
     for (kind, section) in PROVIDERS.into_iter().filter(|(kind, _)| uses(*kind)) {
-        text += &format!("\n{ABOUT_PROVIDERS}# [provider.{}]\n{section}", kind.as_str());
+        text += &format!(
+            "\n{ABOUT_PROVIDERS}# [provider.{}]\n{section}",
+            kind.as_str()
+        );
     }
     text
 }
@@ -425,22 +528,37 @@ const PROVIDERS: [(ProviderKind, &str); 3] = [
         "# application_key = \"...\"\n# application_secret_file = \"credentials/ovh.secret\"\n\
          # consumer_key_file = \"credentials/ovh.consumer\"\n",
     ),
-    (ProviderKind::HetznerRobot, "# user = \"...\"\n# password_file = \"credentials/hetzner.password\"\n"),
-    (ProviderKind::Exec, "# program = \"/etc/twinsite/route-address\"\n"),
+    (
+        ProviderKind::HetznerRobot,
+        "# user = \"...\"\n# password_file = \"credentials/hetzner.password\"\n",
+    ),
+    (
+        ProviderKind::Exec,
+        "# program = \"/etc/twinsite/route-address\"\n",
+    ),
 ];
 
 pub(super) fn folder(path: &Path) -> Result<(), ClusterFolderError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
+    made.map_err(|source| ClusterFolderError::File {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 pub(super) fn read(path: &Path) -> Result<String, ClusterFolderError> {
-    let bytes = twinsite_diagnostics::read_bytes(path, twinsite_node_config::config::FILE_BYTES_MAX);
+    let bytes =
+        twinsite_diagnostics::read_bytes(path, twinsite_node_config::config::FILE_BYTES_MAX);
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other));
-    text.map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
+    text.map_err(|source| ClusterFolderError::File {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), ClusterFolderError> {
-    write_atomically(path, text, mode)
-        .map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
+    write_atomically(path, text, mode).map_err(|source| ClusterFolderError::File {
+        path: path.to_owned(),
+        source,
+    })
 }

@@ -15,40 +15,74 @@ pub(crate) fn mode_of(name: &str) -> Option<u32> {
     let is_plain = |file: &str| {
         !file.is_empty()
             && !file.starts_with('.')
-            && file.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-@".contains(&b))
+            && file
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"._-@".contains(&b))
     };
-    let known = HOST_FILES.iter().find(|(file, _)| *file == name).map(|(_, mode)| *mode);
-    known.or_else(|| name.strip_prefix("credentials/").filter(|file| is_plain(file)).map(|_| SECRET))
+    let known = HOST_FILES
+        .iter()
+        .find(|(file, _)| *file == name)
+        .map(|(_, mode)| *mode);
+    known.or_else(|| {
+        name.strip_prefix("credentials/")
+            .filter(|file| is_plain(file))
+            .map(|_| SECRET)
+    })
 }
 
 impl ClusterFolder {
     /// Returns the names of the secrets that the operator has put into a host's folder.
     pub(super) fn secrets_of(&self, name: &NodeName) -> Vec<String> {
-        let entries = self.host(name).join("credentials").read_dir().into_iter().flatten().flatten();
+        let entries = self
+            .host(name)
+            .join("credentials")
+            .read_dir()
+            .into_iter()
+            .flatten()
+            .flatten();
         let files = entries.filter(|entry| entry.path().is_file());
-        let names = files.map(|entry| format!("credentials/{}", entry.file_name().to_string_lossy()));
+        let names =
+            files.map(|entry| format!("credentials/{}", entry.file_name().to_string_lossy()));
         names
             .filter(|name| mode_of(name).is_some() && HOST_FILES.iter().all(|(own, _)| own != name))
             .collect()
     }
 
     /// Copies the secrets of the most similar host to a new one. Returns the tables for its `node.toml`.
-    pub(super) fn inherit(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<String, ClusterFolderError> {
-        let config =
-            |of: &NodeSpec| read(&self.host(&of.name).join("node.toml")).ok()?.parse::<DocumentMut>().ok();
-        let others = spec.nodes.iter().filter_map(|other| Some((other, config(other)?)));
-        let closest = others
-            .min_by_key(|(other, _)| (other.kind.serves() != node.kind.serves(), other.site != node.site));
-        let Some((model, mut document)) = closest else { return Ok(String::new()) };
+    pub(super) fn inherit(
+        &self,
+        spec: &ClusterSpec,
+        node: &NodeSpec,
+    ) -> Result<String, ClusterFolderError> {
+        let config = |of: &NodeSpec| {
+            read(&self.host(&of.name).join("node.toml"))
+                .ok()?
+                .parse::<DocumentMut>()
+                .ok()
+        };
+        let others = spec
+            .nodes
+            .iter()
+            .filter_map(|other| Some((other, config(other)?)));
+        let closest = others.min_by_key(|(other, _)| {
+            (
+                other.kind.serves() != node.kind.serves(),
+                other.site != node.site,
+            )
+        });
+        let Some((model, mut document)) = closest else {
+            return Ok(String::new());
+        };
         document.retain(|key, item| {
             item.is_table()
-                && (SHARED_TABLES.contains(&key) || (node.kind.serves() && SERVING_TABLES.contains(&key)))
+                && (SHARED_TABLES.contains(&key)
+                    || (node.kind.serves() && SERVING_TABLES.contains(&key)))
         });
         document.set_trailing("");
         let tables = document.to_string();
         for name in self.secrets_of(&model.name) {
-            let is_needed =
-                tables.contains(&name) || (node.kind.serves() && name == "credentials/redis.password");
+            let is_needed = tables.contains(&name)
+                || (node.kind.serves() && name == "credentials/redis.password");
             let own = self.host(&node.name).join(&name);
             if is_needed && !own.exists() {
                 write(&own, &read(&self.host(&model.name).join(&name))?, SECRET)?;
@@ -70,13 +104,23 @@ mod tests {
     #[test]
     fn a_new_host_gets_the_notifications_and_secrets_of_its_site() {
         let root = tempfile::tempdir().unwrap();
-        let (folder, mut spec) = (ClusterFolder::at(root.path()), spec::from_toml(SPEC).unwrap());
+        let (folder, mut spec) = (
+            ClusterFolder::at(root.path()),
+            spec::from_toml(SPEC).unwrap(),
+        );
         folder.create_authority(&spec).unwrap();
         let authority = folder.authority(&spec).unwrap();
-        let (model, home) = folder.generate_hosts(&spec, SPEC, &authority).unwrap().remove(2);
-        let text =
-            read(&home.join("node.toml")).unwrap() + "\n[[notify.webhook]]\nurl_file = 'credentials/chat'\n";
-        for (file, text) in [("node.toml", &*text), ("credentials/chat", "URL"), ("credentials/unused", "")] {
+        let (model, home) = folder
+            .generate_hosts(&spec, SPEC, &authority)
+            .unwrap()
+            .remove(2);
+        let text = read(&home.join("node.toml")).unwrap()
+            + "\n[[notify.webhook]]\nurl_file = 'credentials/chat'\n";
+        for (file, text) in [
+            ("node.toml", &*text),
+            ("credentials/chat", "URL"),
+            ("credentials/unused", ""),
+        ] {
             fs::write(home.join(file), text).unwrap();
         }
         let at = |port: u16| ([10, 2, 0, 9], port).into();
@@ -91,7 +135,9 @@ mod tests {
         };
         spec.nodes.insert(0, new.clone());
         folder.save_backup(SPEC, Generation(1)).unwrap();
-        folder.generate_hosts(&spec, &spec::to_toml(&spec).unwrap(), &authority).unwrap();
+        folder
+            .generate_hosts(&spec, &spec::to_toml(&spec).unwrap(), &authority)
+            .unwrap();
 
         let loaded = config::load(&folder.host(&new.name).join("node.toml")).unwrap();
         assert!(loaded.node.notify.webhook.len() == 1 && !loaded.node.bootstrap);
@@ -102,7 +148,13 @@ mod tests {
     #[test]
     fn a_host_accepts_no_file_outside_its_credentials() {
         assert_eq!(mode_of("credentials/ovh.secret"), Some(SECRET));
-        for name in ["credentials/../x", "credentials/", "credentials/a/b", "/etc/passwd", "other.toml"] {
+        for name in [
+            "credentials/../x",
+            "credentials/",
+            "credentials/a/b",
+            "/etc/passwd",
+            "other.toml",
+        ] {
             assert_eq!(mode_of(name), None, "{name}");
         }
     }

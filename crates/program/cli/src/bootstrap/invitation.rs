@@ -69,15 +69,21 @@ impl fmt::Debug for InvitationToken {
 
 /// The text is not a valid token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid or incomplete token; `twinsite invite` prints ADDRESS:PORT/ followed by 64 characters")]
+#[error(
+    "invalid or incomplete token; `twinsite invite` prints ADDRESS:PORT/ followed by 64 characters"
+)]
 pub struct InvalidInvitationToken;
 
 impl FromStr for InvitationToken {
     type Err = InvalidInvitationToken;
     fn from_str(text: &str) -> Result<Self, InvalidInvitationToken> {
         let (at, rest) = text.trim().split_once('/').ok_or(InvalidInvitationToken)?;
-        let rest = URL_SAFE_NO_PAD.decode(rest).map_err(|_| InvalidInvitationToken)?;
-        let (secret, certificate) = rest.split_at_checked(SECRET_BYTES).ok_or(InvalidInvitationToken)?;
+        let rest = URL_SAFE_NO_PAD
+            .decode(rest)
+            .map_err(|_| InvalidInvitationToken)?;
+        let (secret, certificate) = rest
+            .split_at_checked(SECRET_BYTES)
+            .ok_or(InvalidInvitationToken)?;
         Ok(Self {
             at: at.parse().map_err(|_| InvalidInvitationToken)?,
             secret: secret.try_into().map_err(|_| InvalidInvitationToken)?,
@@ -114,23 +120,33 @@ impl Invitation {
     ) -> Result<Self, InvitationError> {
         let tls = |error: &dyn fmt::Display| InvitationError::Tls(error.to_string());
         let shown = authority.server(SERVER_NAME)?;
-        let certificate =
-            CertificateDer::from_pem_slice(shown.certificate.as_bytes()).map_err(|error| tls(&error))?;
-        let key = PrivateKeyDer::from_pem_slice(shown.key.as_bytes()).map_err(|error| tls(&error))?;
+        let certificate = CertificateDer::from_pem_slice(shown.certificate.as_bytes())
+            .map_err(|error| tls(&error))?;
+        let key =
+            PrivateKeyDer::from_pem_slice(shown.key.as_bytes()).map_err(|error| tls(&error))?;
         let mut secret = [0; SECRET_BYTES];
         getrandom::fill(&mut secret).map_err(|error| tls(&error))?;
         let hash = hash(&certificate);
-        let config = ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|error| tls(&error))?
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate], key)
-            .map_err(|error| tls(&error))?;
+        let config =
+            ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
+                .with_protocol_versions(&[&rustls::version::TLS13])
+                .map_err(|error| tls(&error))?
+                .with_no_client_auth()
+                .with_single_cert(vec![certificate], key)
+                .map_err(|error| tls(&error))?;
         let listen = |source| InvitationError::Listen { at, source };
         let listener = TcpListener::bind(at).await.map_err(listen)?;
         let at = listener.local_addr().map_err(listen)?;
-        let token = InvitationToken { at, secret, certificate: hash };
-        Ok(Self { listener, acceptor: TlsAcceptor::from(Arc::new(config)), token })
+        let token = InvitationToken {
+            at,
+            secret,
+            certificate: hash,
+        };
+        Ok(Self {
+            listener,
+            acceptor: TlsAcceptor::from(Arc::new(config)),
+            token,
+        })
     }
 
     /// Returns the token for the invited host.
@@ -169,13 +185,17 @@ impl Invitation {
                 {
                     Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
                     Ok(Ok(None)) => wrong += 1,
-                    Ok(Err(error)) => tracing::debug!(%from, %error, "invitation connection failed"),
+                    Ok(Err(error)) => {
+                        tracing::debug!(%from, %error, "invitation connection failed")
+                    }
                     Err(_) => tracing::debug!(%from, "invitation connection timed out"),
                 }
             }
             Err(InvitationError::Guessed)
         };
-        tokio::time::timeout(timeout, guests).await.map_err(|_| InvitationError::Nobody(timeout))?
+        tokio::time::timeout(timeout, guests)
+            .await
+            .map_err(|_| InvitationError::Nobody(timeout))?
     }
 
     async fn read_request(
@@ -188,8 +208,11 @@ impl Invitation {
             let request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
             io::Result::Ok((from, stream, request))
         };
-        let read = timeout(EXCHANGE_TIMEOUT, reading).await.unwrap_or_else(|late| Err(late.into()));
-        read.inspect_err(|error| tracing::debug!(%from, %error, "invitation connection failed")).ok()
+        let read = timeout(EXCHANGE_TIMEOUT, reading)
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        read.inspect_err(|error| tracing::debug!(%from, %error, "invitation connection failed"))
+            .ok()
     }
 
     /// Answers one request. Returns the issued certificate, or `None` if the request was refused.
@@ -205,15 +228,25 @@ impl Invitation {
         // Compare hashes, so that the timing does not leak the secret.
         let is_right = hash(&given) == hash(&self.token.secret);
         let reply = if is_right {
-            match authority.sign(&request.request, &Principal::Node(node.id), &addresses(node)) {
+            match authority.sign(
+                &request.request,
+                &Principal::Node(node.id),
+                &addresses(node),
+            ) {
                 Ok(certificate) => {
                     let files = files.iter().cloned();
-                    Reply::Files(files.chain([(HOST_CERTIFICATE.to_owned(), certificate)]).collect())
+                    Reply::Files(
+                        files
+                            .chain([(HOST_CERTIFICATE.to_owned(), certificate)])
+                            .collect(),
+                    )
                 }
                 Err(error) => Reply::Refused(error.to_string()),
             }
         } else {
-            Reply::Refused("the token belongs to another invitation, or was already used".to_owned())
+            Reply::Refused(
+                "the token belongs to another invitation, or was already used".to_owned(),
+            )
         };
         let mut line = serde_json::to_vec(&reply)?;
         line.push(b'\n');
@@ -227,12 +260,17 @@ impl Invitation {
 }
 
 /// Accepts an invitation. Returns the host's files by name, including its private key.
-pub(crate) async fn accept(token: &InvitationToken) -> Result<BTreeMap<String, String>, InvitationError> {
+pub(crate) async fn accept(
+    token: &InvitationToken,
+) -> Result<BTreeMap<String, String>, InvitationError> {
     let unreachable = |why: String| InvitationError::Unreachable { at: token.at, why };
     let late = |_| unreachable("no answer".to_owned());
     let made = KeyRequest::new()?;
     let connecting = with_timeout(TcpStream::connect(token.at));
-    let stream = connecting.await.map_err(late)?.map_err(|error| unreachable(error.to_string()))?;
+    let stream = connecting
+        .await
+        .map_err(late)?
+        .map_err(|error| unreachable(error.to_string()))?;
     let provider = Arc::new(twinsite_connector::crypto_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -241,14 +279,25 @@ pub(crate) async fn accept(token: &InvitationToken) -> Result<BTreeMap<String, S
         // The server is authenticated below by its certificate's hash, before any data is sent.
         .with_custom_certificate_verifier(twinsite_connector::accept_any_certificate(provider))
         .with_no_client_auth();
-    let name = ServerName::try_from(SERVER_NAME).map_err(|error| InvitationError::Tls(error.to_string()))?;
+    let name = ServerName::try_from(SERVER_NAME)
+        .map_err(|error| InvitationError::Tls(error.to_string()))?;
     let shaking = with_timeout(TlsConnector::from(Arc::new(config)).connect(name, stream));
-    let stream = shaking.await.map_err(late)?.map_err(|error| unreachable(error.to_string()))?;
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let stream = shaking
+        .await
+        .map_err(late)?
+        .map_err(|error| unreachable(error.to_string()))?;
+    let shown = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
     if shown.is_none_or(|shown| hash(shown) != token.certificate) {
         return Err(InvitationError::ForeignServer(token.at));
     }
-    let request = Request { secret: URL_SAFE_NO_PAD.encode(token.secret), request: made.request };
+    let request = Request {
+        secret: URL_SAFE_NO_PAD.encode(token.secret),
+        request: made.request,
+    };
     let talk = async {
         let mut stream = BufReader::new(stream);
         let mut line = serde_json::to_vec(&request)?;
@@ -300,7 +349,9 @@ mod tests {
     async fn invited() -> (CertificateAuthority, NodeSpec, Invitation) {
         let spec = spec::from_toml(SPEC).unwrap();
         let authority = CertificateAuthority::new(&spec.cluster).unwrap();
-        let invitation = Invitation::new(&authority, "127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let invitation = Invitation::new(&authority, "127.0.0.1:0".parse().unwrap())
+            .await
+            .unwrap();
         (authority, spec.nodes[2].clone(), invitation)
     }
 
@@ -318,9 +369,19 @@ mod tests {
         let names: Vec<_> = files.keys().map(String::as_str).collect();
         assert_eq!(names, [HOST_KEY, HOST_CERTIFICATE, "node.toml"]);
         assert_eq!(files[HOST_CERTIFICATE], certificate);
-        let certificate = CertificateDer::from_pem_slice(files[HOST_CERTIFICATE].as_bytes()).unwrap();
-        assert_eq!(twinsite_node_config::identity::uri_names(&certificate), ["twinsite://meet/node/3"]);
-        assert!(matches!(accept(&token).await, Err(InvitationError::Unreachable { .. })), "once");
+        let certificate =
+            CertificateDer::from_pem_slice(files[HOST_CERTIFICATE].as_bytes()).unwrap();
+        assert_eq!(
+            twinsite_node_config::identity::uri_names(&certificate),
+            ["twinsite://meet/node/3"]
+        );
+        assert!(
+            matches!(
+                accept(&token).await,
+                Err(InvitationError::Unreachable { .. })
+            ),
+            "once"
+        );
     }
 
     #[tokio::test]
@@ -329,14 +390,26 @@ mod tests {
         let right = invitation.token().clone();
         let guesses = async {
             for guess in 0..WRONG_MAX {
-                let guessed = InvitationToken { secret: [guess as u8; SECRET_BYTES], ..right.clone() };
-                assert!(matches!(accept(&guessed).await, Err(InvitationError::Refused(_))));
+                let guessed = InvitationToken {
+                    secret: [guess as u8; SECRET_BYTES],
+                    ..right.clone()
+                };
+                assert!(matches!(
+                    accept(&guessed).await,
+                    Err(InvitationError::Refused(_))
+                ));
             }
         };
-        let foreign = InvitationToken { certificate: [0; HASH_BYTES], ..right.clone() };
+        let foreign = InvitationToken {
+            certificate: [0; HASH_BYTES],
+            ..right.clone()
+        };
         let waiting = invitation.wait(&authority, &node, Vec::new(), SOON);
         let visits = async {
-            assert!(matches!(accept(&foreign).await, Err(InvitationError::ForeignServer(_))));
+            assert!(matches!(
+                accept(&foreign).await,
+                Err(InvitationError::ForeignServer(_))
+            ));
             guesses.await;
         };
         let (served, ()) = tokio::join!(waiting, visits);
@@ -362,7 +435,11 @@ mod tests {
         assert_eq!(text.parse(), Ok(token.clone()));
         assert_eq!(format!(" {text}\n").parse(), Ok(token.clone()));
         for end in 0..text.len() {
-            assert_eq!(text[..end].parse::<InvitationToken>(), Err(InvalidInvitationToken), "{end}");
+            assert_eq!(
+                text[..end].parse::<InvitationToken>(),
+                Err(InvalidInvitationToken),
+                "{end}"
+            );
         }
         assert!(!format!("{token:?}").contains(&text[text.len() - 20..]));
     }

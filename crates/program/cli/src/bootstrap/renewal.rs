@@ -56,13 +56,23 @@ impl ClusterFolder {
         only: &[String],
     ) -> Result<(CertificateAuthority, Vec<RenewedCertificate>), ClusterFolderError> {
         let authority = self.renewed_authority(spec)?;
-        let mut holders: Vec<_> =
-            spec.nodes.iter().map(|node| (Principal::Node(node.id), node.name.to_string())).collect();
+        let mut holders: Vec<_> = spec
+            .nodes
+            .iter()
+            .map(|node| (Principal::Node(node.id), node.name.to_string()))
+            .collect();
         holders.extend(self.known_people()?);
-        if let Some(unknown) = only.iter().find(|name| !holders.iter().any(|(_, known)| known == *name)) {
+        if let Some(unknown) = only
+            .iter()
+            .find(|name| !holders.iter().any(|(_, known)| known == *name))
+        {
             let known: Vec<_> = holders.iter().map(|(_, name)| name.as_str()).collect();
             let (root, known) = (self.root.clone(), known.join(", "));
-            return Err(ClusterFolderError::UnknownHolder { root, name: unknown.clone(), known });
+            return Err(ClusterFolderError::UnknownHolder {
+                root,
+                name: unknown.clone(),
+                known,
+            });
         }
         holders.retain(|(_, name)| only.is_empty() || only.contains(name));
         let holders = self.without_withdrawn(spec, holders, !only.is_empty())?;
@@ -73,17 +83,29 @@ impl ClusterFolder {
                     let home = self.root.join("hosts").join(&name).join("credentials");
                     (home, "node", authority.node(*id, &addresses)?)
                 }
-                Principal::Person(role, person) => {
-                    (self.person(person), "client", authority.person(*role, person)?)
-                }
+                Principal::Person(role, person) => (
+                    self.person(person),
+                    "client",
+                    authority.person(*role, person)?,
+                ),
             };
             let was_withdrawn = self.is_withdrawn(spec, &holder)?;
             folder(&home)?;
             write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
             self.write_identity(&home, file, &holder, &identity)?;
-            let status = CertificateStatus::read(authority.pem().as_bytes(), identity.certificate.as_bytes())
-                .ok_or_else(|| ClusterFolderError::NoAuthority(home.join("ca.pem")))?;
-            Ok(RenewedCertificate { holder, name, home, identity, status, was_withdrawn })
+            let status = CertificateStatus::read(
+                authority.pem().as_bytes(),
+                identity.certificate.as_bytes(),
+            )
+            .ok_or_else(|| ClusterFolderError::NoAuthority(home.join("ca.pem")))?;
+            Ok(RenewedCertificate {
+                holder,
+                name,
+                home,
+                identity,
+                status,
+                was_withdrawn,
+            })
         });
         let renewed = renewed.collect::<Result<Vec<_>, ClusterFolderError>>()?;
         Ok((authority, renewed))
@@ -115,11 +137,16 @@ impl ClusterFolder {
         Ok(kept)
     }
 
-    fn renewed_authority(&self, spec: &ClusterSpec) -> Result<CertificateAuthority, ClusterFolderError> {
+    fn renewed_authority(
+        &self,
+        spec: &ClusterSpec,
+    ) -> Result<CertificateAuthority, ClusterFolderError> {
         let present = self.authority(spec)?;
         let path = self.authority_file("ca.pem");
         let status = CertificateStatus::read_without_ca(present.pem());
-        let Some(ends) = status.map(|status| status.ends) else { return Ok(present) };
+        let Some(ends) = status.map(|status| status.ends) else {
+            return Ok(present);
+        };
         let left = ends.since(TokioRuntime::wall_now());
         if left > AUTHORITY_DUE {
             return Ok(present);
@@ -136,25 +163,39 @@ impl ClusterFolder {
         if left > RENEWAL_DUE {
             Ok(present)
         } else {
-            Err(ClusterFolderError::OtherAuthority { path, ends: day(ends) })
+            Err(ClusterFolderError::OtherAuthority {
+                path,
+                ends: day(ends),
+            })
         }
     }
 
     /// Returns the `client.toml` of an admin, if the folder has one that is not withdrawn.
     pub fn admin(&self) -> Option<PathBuf> {
         let people = self.known_people().unwrap_or_default();
-        let admins = people.into_iter().filter(|(holder, _)| holder.role() == Role::Admin);
+        let admins = people
+            .into_iter()
+            .filter(|(holder, _)| holder.role() == Role::Admin);
         let is_withdrawn = |home: &PathBuf| {
-            read(&home.join("client.pem")).and_then(|text| self.has_withdrawn(&text)).unwrap_or(false)
+            read(&home.join("client.pem"))
+                .and_then(|text| self.has_withdrawn(&text))
+                .unwrap_or(false)
         };
-        let homes = admins.map(|(_, name)| self.people().join(name)).filter(|home| !is_withdrawn(home));
-        homes.map(|home| home.join("client.toml")).find(|file| file.exists())
+        let homes = admins
+            .map(|(_, name)| self.people().join(name))
+            .filter(|home| !is_withdrawn(home));
+        homes
+            .map(|home| home.join("client.toml"))
+            .find(|file| file.exists())
     }
 
     /// Returns the users with a certificate in the folder, and the names of their folders.
     fn known_people(&self) -> Result<Vec<(Principal, String)>, ClusterFolderError> {
         let people = self.people();
-        let failed = |source| ClusterFolderError::File { path: people.clone(), source };
+        let failed = |source| ClusterFolderError::File {
+            path: people.clone(),
+            source,
+        };
         let entries = match fs::read_dir(&people) {
             Ok(entries) => entries.collect::<Result<Vec<_>, _>>().map_err(failed)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -162,7 +203,9 @@ impl ClusterFolder {
         };
         let mut known = Vec::new();
         for entry in entries {
-            let Ok(text) = read(&entry.path().join("client.pem")) else { continue };
+            let Ok(text) = read(&entry.path().join("client.pem")) else {
+                continue;
+            };
             let status = CertificateStatus::read_without_ca(&text);
             let names = status.map(|status| status.names).unwrap_or_default();
             let holder = names.iter().find_map(|name| holder_of(name));
@@ -175,7 +218,11 @@ impl ClusterFolder {
     }
 
     /// Records a certificate as issued, so that it can be withdrawn after its files are gone.
-    pub fn record_issued(&self, holder: &Principal, certificate: &str) -> Result<(), ClusterFolderError> {
+    pub fn record_issued(
+        &self,
+        holder: &Principal,
+        certificate: &str,
+    ) -> Result<(), ClusterFolderError> {
         let path = self.authority_file(ISSUED);
         let Some(status) = CertificateStatus::read_without_ca(certificate) else {
             return Ok(());
@@ -190,10 +237,14 @@ impl ClusterFolder {
     /// Records the certificate in a file that is about to be replaced, if it predates the list.
     pub(super) fn record_former(&self, file: &Path) -> Result<(), ClusterFolderError> {
         let text = read(file).unwrap_or_default();
-        let Some(status) = CertificateStatus::read_without_ca(&text) else { return Ok(()) };
+        let Some(status) = CertificateStatus::read_without_ca(&text) else {
+            return Ok(());
+        };
         let list = read(&self.authority_file(ISSUED)).unwrap_or_default();
-        let is_listed =
-            list.lines().filter_map(issued_line).any(|issued| issued.serial == status.serial.as_str());
+        let is_listed = list
+            .lines()
+            .filter_map(issued_line)
+            .any(|issued| issued.serial == status.serial.as_str());
         match status.names.iter().find_map(|name| holder_of(name)) {
             Some(holder) if !is_listed => self.record_issued(&holder, &text),
             _ => Ok(()),
@@ -202,24 +253,38 @@ impl ClusterFolder {
 
     /// Returns the issued certificates, oldest first. Those that predate the list are included only if their
     /// files are in the folder.
-    pub fn issued(&self, spec: &ClusterSpec) -> Result<Vec<IssuedCertificateRecord>, ClusterFolderError> {
+    pub fn issued(
+        &self,
+        spec: &ClusterSpec,
+    ) -> Result<Vec<IssuedCertificateRecord>, ClusterFolderError> {
         let path = self.authority_file(ISSUED);
-        let text = if path.exists() { read(&path)? } else { String::new() };
+        let text = if path.exists() {
+            read(&path)?
+        } else {
+            String::new()
+        };
         let mut issued: Vec<_> = text.lines().filter_map(issued_line).collect();
         let hosts = spec.nodes.iter().map(|node| {
             let file = self.host(&node.name).join(super::folder::HOST_CERTIFICATE);
             (Principal::Node(node.id), file)
         });
         let people = self.known_people()?.into_iter();
-        let people = people.map(|(holder, name)| (holder, self.people().join(name).join("client.pem")));
+        let people =
+            people.map(|(holder, name)| (holder, self.people().join(name).join("client.pem")));
         for (holder, file) in hosts.chain(people) {
             let Ok(text) = read(&file) else { continue };
-            let Some(status) = CertificateStatus::read_without_ca(&text) else { continue };
+            let Some(status) = CertificateStatus::read_without_ca(&text) else {
+                continue;
+            };
             let serial = status.serial.to_string();
             if !issued.iter().any(|known| known.serial == serial) {
                 issued.insert(
                     0,
-                    IssuedCertificateRecord { serial, holder: holder.to_string(), ends: status.ends },
+                    IssuedCertificateRecord {
+                        serial,
+                        holder: holder.to_string(),
+                        ends: status.ends,
+                    },
                 );
             }
         }
@@ -236,5 +301,9 @@ fn holder_of(uri: &str) -> Option<Principal> {
 fn issued_line(line: &str) -> Option<IssuedCertificateRecord> {
     let mut fields = line.split('\t').map(str::to_owned);
     let (serial, holder, ends) = (fields.next()?, fields.next()?, fields.next()?);
-    Some(IssuedCertificateRecord { serial, holder, ends: WallTime(ends.parse().ok()?) })
+    Some(IssuedCertificateRecord {
+        serial,
+        holder,
+        ends: WallTime(ends.parse().ok()?),
+    })
 }

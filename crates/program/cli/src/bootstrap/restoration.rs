@@ -33,7 +33,11 @@ impl ClusterFolder {
     }
 
     /// Saves the committed specification and the generation, which counts recoveries and restores.
-    pub fn save_backup(&self, spec: &str, generation: Generation) -> Result<(), ClusterFolderError> {
+    pub fn save_backup(
+        &self,
+        spec: &str,
+        generation: Generation,
+    ) -> Result<(), ClusterFolderError> {
         // Leave a file with the same values untouched, to keep its comments.
         let says = |text: &str| spec::stored_from_toml(text).ok();
         let path = self.spec_file();
@@ -49,7 +53,11 @@ impl ClusterFolder {
         }
         // A restore may have used a later generation already.
         let generation = generation.0.max(self.last_generation().unwrap_or(0));
-        write(&self.root.join(GENERATION), &format!("{generation}\n"), PLAIN)
+        write(
+            &self.root.join(GENERATION),
+            &format!("{generation}\n"),
+            PLAIN,
+        )
     }
 
     /// Prepares the files of all hosts for a new cluster, in a generation later than the folder's and than `after`.
@@ -58,7 +66,11 @@ impl ClusterFolder {
         admin: &PersonName,
         after: Option<u64>,
     ) -> Result<RestoredCluster, ClusterFolderError> {
-        self.restore_with(&self.authority(&read_stored_cluster(&self.spec_file())?)?, admin, after)
+        self.restore_with(
+            &self.authority(&read_stored_cluster(&self.spec_file())?)?,
+            admin,
+            after,
+        )
     }
 
     /// Restores a temporary copy of the folder, and fails if that or the start of a host would fail.
@@ -66,21 +78,38 @@ impl ClusterFolder {
         let spec = read_stored_cluster(&self.spec_file()).map_err(|error| error.to_string())?;
         let authority = self.authority(&spec).map_err(|error| error.to_string())?;
         // The hosts' keys stay within the folder, and the authority's key is not copied.
-        let copy = tempfile::Builder::new().prefix(".rehearsal-").tempdir_in(&self.root);
+        let copy = tempfile::Builder::new()
+            .prefix(".rehearsal-")
+            .tempdir_in(&self.root);
         let copy = copy.map_err(|error| ClusterFolderError::at(&self.root)(error).to_string())?;
         let rehearse = || {
             folder(&copy.path().join("authority"))?;
-            let files =
-                ["cluster.toml", GENERATION, exclusions_file::NAME, "authority/ca.pem", "authority/issued"];
+            let files = [
+                "cluster.toml",
+                GENERATION,
+                exclusions_file::NAME,
+                "authority/ca.pem",
+                "authority/issued",
+            ];
             for name in files.into_iter().chain(["hosts", "people"]) {
                 copy_tree(&self.root.join(name), &copy.path().join(name), DEPTH)?;
             }
-            let rehearsal = Self { is_quiet: true, ..Self::at(copy.path()) };
-            let problem = rehearsal.restore_with(&authority, admin, None)?.problems.into_iter().next();
+            let rehearsal = Self {
+                is_quiet: true,
+                ..Self::at(copy.path())
+            };
+            let problem = rehearsal
+                .restore_with(&authority, admin, None)?
+                .problems
+                .into_iter()
+                .next();
             problem.map_or(Ok(()), |problem| Err(ClusterFolderError::from(problem)))
         };
         rehearse().map_err(|error| {
-            error.to_string().replace(&*copy.path().to_string_lossy(), &self.root.to_string_lossy())
+            error.to_string().replace(
+                &*copy.path().to_string_lossy(),
+                &self.root.to_string_lossy(),
+            )
         })
     }
 
@@ -91,7 +120,9 @@ impl ClusterFolder {
         after: Option<u64>,
     ) -> Result<RestoredCluster, ClusterFolderError> {
         let path = self.spec_file();
-        let saved = self.without_removed(read_stored_cluster(&path)?)?.without_orphans();
+        let saved = self
+            .without_removed(read_stored_cluster(&path)?)?
+            .without_orphans();
         let text = text_of(&read_cluster_text(&path)?, &saved)?;
         let spec = parse_cluster(&path, &text)?;
         let last = self.last_generation().or_else(|error| after.ok_or(error))?;
@@ -107,8 +138,16 @@ impl ClusterFolder {
         let files = self.generate(&spec, &text, authority, admin)?;
         let generation = Generation(last.max(after.unwrap_or(0)).saturating_add(1));
         self.start_generation(&spec, generation)?;
-        let problems = files.hosts.iter().filter_map(|(_, home)| config::load(&home.join("node.toml")).err());
-        Ok(RestoredCluster { spec, generation, problems: problems.collect(), files })
+        let problems = files
+            .hosts
+            .iter()
+            .filter_map(|(_, home)| config::load(&home.join("node.toml")).err());
+        Ok(RestoredCluster {
+            spec,
+            generation,
+            problems: problems.collect(),
+            files,
+        })
     }
 
     /// Returns the last generation that the folder knows. A cluster begins with generation 1.
@@ -117,7 +156,10 @@ impl ClusterFolder {
         if !self.has_run() {
             return Ok(1);
         }
-        read(&path)?.trim().parse().map_err(|_| ClusterFolderError::NoGeneration(path))
+        read(&path)?
+            .trim()
+            .parse()
+            .map_err(|_| ClusterFolderError::NoGeneration(path))
     }
 
     fn warn_of_gaps(&self, after: Option<u64>) {
@@ -169,18 +211,35 @@ impl ClusterFolder {
     }
 
     /// Configures every host to start this generation with an empty data directory. Any voter may found the cluster.
-    fn start_generation(&self, spec: &ClusterSpec, next: Generation) -> Result<(), ClusterFolderError> {
+    fn start_generation(
+        &self,
+        spec: &ClusterSpec,
+        next: Generation,
+    ) -> Result<(), ClusterFolderError> {
         // A later restore must not use this generation again.
         write(&self.root.join(GENERATION), &format!("{next}\n"), PLAIN)?;
         for node in &spec.nodes {
             let config = self.host(&node.name).join("node.toml");
             let text = read(&config)?;
             // TOML requires top-level keys to precede the first table.
-            let is_old =
-                |line: &str| ["bootstrap", "first_generation"].iter().any(|key| line.starts_with(key));
-            let mut kept: Vec<_> = text.lines().filter(|line| !is_old(line)).map(str::to_owned).collect();
-            let at = kept.iter().position(|line| line.starts_with("node ")).map_or(0, |at| at + 1);
-            kept.insert(at, format!("first_generation = {next}             # the cluster was restored"));
+            let is_old = |line: &str| {
+                ["bootstrap", "first_generation"]
+                    .iter()
+                    .any(|key| line.starts_with(key))
+            };
+            let mut kept: Vec<_> = text
+                .lines()
+                .filter(|line| !is_old(line))
+                .map(str::to_owned)
+                .collect();
+            let at = kept
+                .iter()
+                .position(|line| line.starts_with("node "))
+                .map_or(0, |at| at + 1);
+            kept.insert(
+                at,
+                format!("first_generation = {next}             # the cluster was restored"),
+            );
             if node.kind.votes() {
                 kept.insert(at, "bootstrap = true".to_owned());
             }

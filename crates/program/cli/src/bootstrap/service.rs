@@ -29,14 +29,26 @@ struct Component {
 }
 
 const COMPONENTS: [Component; 4] = [
-    Component { name: "client", port: 8_081, upstream: "health = { path = \"/\" }\n" },
-    Component { name: "management", port: 3_030, upstream: "health = { probe = \"tcp\" }\n" },
+    Component {
+        name: "client",
+        port: 8_081,
+        upstream: "health = { path = \"/\" }\n",
+    },
+    Component {
+        name: "management",
+        port: 3_030,
+        upstream: "health = { probe = \"tcp\" }\n",
+    },
     Component {
         name: "keycloak",
         port: 8_444,
         upstream: "protocol = \"https\"\ntls = { verify = false }\nhealth = { path = \"/kc/realms/master\" }\n",
     },
-    Component { name: "tracker", port: 8_000, upstream: "health = { probe = \"tcp\" }\n" },
+    Component {
+        name: "tracker",
+        port: 8_000,
+        upstream: "health = { probe = \"tcp\" }\n",
+    },
 ];
 
 impl ServiceKind {
@@ -51,7 +63,10 @@ impl ServiceKind {
         text: &mut String,
         sites: &[SiteValues<SocketAddr>],
     ) -> std::fmt::Result {
-        let mut write = |kind: &str, site: &SiteValues<SocketAddr>, addresses: &[SocketAddr], keys: &str| {
+        let mut write = |kind: &str,
+                         site: &SiteValues<SocketAddr>,
+                         addresses: &[SocketAddr],
+                         keys: &str| {
             upstream_names(kind, site, addresses.len()).zip(addresses).try_for_each(|(name, address)| {
                 let site = &site.site;
                 write!(
@@ -67,7 +82,12 @@ impl ServiceKind {
                 Self::Edumeet4 => {
                     write("room", site, &site.members, "")?;
                     for component in &COMPONENTS {
-                        write(component.name, site, &on_each_host(site, component.port), component.upstream)?;
+                        write(
+                            component.name,
+                            site,
+                            &on_each_host(site, component.port),
+                            component.upstream,
+                        )?;
                     }
                 }
             }
@@ -84,13 +104,27 @@ impl ServiceKind {
         }
         let list = |kind: &str| {
             let count = |site: &SiteValues<SocketAddr>| {
-                if kind == "room" { site.members.len() } else { on_each_host(site, 0).len() }
+                if kind == "room" {
+                    site.members.len()
+                } else {
+                    on_each_host(site, 0).len()
+                }
             };
-            let names = sites.iter().flat_map(|site| upstream_names(kind, site, count(site)));
-            names.map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ")
+            let names = sites
+                .iter()
+                .flat_map(|site| upstream_names(kind, site, count(site)));
+            names
+                .map(|name| format!("\"{name}\""))
+                .collect::<Vec<_>>()
+                .join(", ")
         };
-        let kinds = COMPONENTS.iter().map(|component| component.name).chain(["room"]);
-        kinds.fold(EDUMEET_4.to_owned(), |text, kind| text.replace(&format!("%{kind}%"), &list(kind)))
+        let kinds = COMPONENTS
+            .iter()
+            .map(|component| component.name)
+            .chain(["room"]);
+        kinds.fold(EDUMEET_4.to_owned(), |text, kind| {
+            text.replace(&format!("%{kind}%"), &list(kind))
+        })
     }
 }
 
@@ -131,7 +165,11 @@ fn upstream_names<'a>(
 /// Returns a port on each host that has an instance.
 fn on_each_host(site: &SiteValues<SocketAddr>, port: u16) -> Vec<SocketAddr> {
     let mut addresses = Vec::new();
-    for address in site.members.iter().map(|instance| SocketAddr::new(instance.ip(), port)) {
+    for address in site
+        .members
+        .iter()
+        .map(|instance| SocketAddr::new(instance.ip(), port))
+    {
         if !addresses.contains(&address) {
             addresses.push(address);
         }

@@ -31,29 +31,51 @@ pub(super) struct KnownMembers {
 impl MembersFile {
     pub(super) fn read(&self) -> KnownMembers {
         fn values<T: FromStr>(text: &str, prefix: &str) -> Vec<T> {
-            text.lines().filter_map(|line| line.strip_prefix(prefix)?.parse().ok()).collect()
+            text.lines()
+                .filter_map(|line| line.strip_prefix(prefix)?.parse().ok())
+                .collect()
         }
         let text = read_text(&self.path, FILE_BYTES_MAX).unwrap_or_default();
-        if values::<u32>(&text, "authority ").iter().any(|stored| *stored != self.authority) {
+        if values::<u32>(&text, "authority ")
+            .iter()
+            .any(|stored| *stored != self.authority)
+        {
             return KnownMembers::default();
         }
-        let withdrawal = Withdrawal { since: WallTime(0), by: "an admin".to_owned(), reason: String::new() };
+        let withdrawal = Withdrawal {
+            since: WallTime(0),
+            by: "an admin".to_owned(),
+            reason: String::new(),
+        };
         let exclusions = Exclusions {
             withdrawn: values(&text, "withdrawn ")
                 .into_iter()
                 .map(|serial| (serial, withdrawal.clone()))
                 .collect(),
-            removed: values(&text, "removed ").into_iter().map(|node| (NodeId(node), None)).collect(),
+            removed: values(&text, "removed ")
+                .into_iter()
+                .map(|node| (NodeId(node), None))
+                .collect(),
         };
-        KnownMembers { members: values(&text, ""), former: values(&text, "former "), exclusions }
+        KnownMembers {
+            members: values(&text, ""),
+            former: values(&text, "former "),
+            exclusions,
+        }
     }
 
     /// Returns the last known members, and then the client file's other endpoints, unless they are former members.
     pub(super) fn endpoints(&self, known: &KnownMembers) -> Vec<SocketAddr> {
         let mut members = known.members.clone();
-        members.sort_by_key(|address| self.listed.iter().position(|it| it == address).unwrap_or(usize::MAX));
-        let is_other =
-            |address: &&SocketAddr| !known.members.contains(address) && !known.former.contains(address);
+        members.sort_by_key(|address| {
+            self.listed
+                .iter()
+                .position(|it| it == address)
+                .unwrap_or(usize::MAX)
+        });
+        let is_other = |address: &&SocketAddr| {
+            !known.members.contains(address) && !known.former.contains(address)
+        };
         members.extend(self.listed.iter().filter(is_other));
         members
     }
@@ -69,12 +91,29 @@ impl MembersFile {
         }
     }
 
-    fn text(&self, KnownMembers { members, former, exclusions }: &KnownMembers) -> String {
+    fn text(
+        &self,
+        KnownMembers {
+            members,
+            former,
+            exclusions,
+        }: &KnownMembers,
+    ) -> String {
         let lines = (members.iter().map(ToString::to_string))
             .chain([format!("authority {}", self.authority)])
             .chain(former.iter().map(|address| format!("former {address}")))
-            .chain(exclusions.removed.keys().map(|node| format!("removed {node}")))
-            .chain(exclusions.withdrawn.keys().map(|serial| format!("withdrawn {serial}")));
+            .chain(
+                exclusions
+                    .removed
+                    .keys()
+                    .map(|node| format!("removed {node}")),
+            )
+            .chain(
+                exclusions
+                    .withdrawn
+                    .keys()
+                    .map(|serial| format!("withdrawn {serial}")),
+            );
         lines.map(|line| line + "\n").collect()
     }
 }
@@ -83,12 +122,17 @@ impl MembersObserver for MembersFile {
     fn members(&self, members: &[SocketAddr], former: &[SocketAddr]) {
         self.update(|known| {
             let is_former = |address: &&SocketAddr| {
-                !members.contains(address) && (former.contains(address) || known.former.contains(address))
+                !members.contains(address)
+                    && (former.contains(address) || known.former.contains(address))
             };
             known.former = self.listed.iter().filter(is_former).copied().collect();
-            let is_listed =
-                known.former.is_empty() && members.iter().all(|address| self.listed.contains(address));
-            known.members = if is_listed { Vec::new() } else { members.to_vec() };
+            let is_listed = known.former.is_empty()
+                && members.iter().all(|address| self.listed.contains(address));
+            known.members = if is_listed {
+                Vec::new()
+            } else {
+                members.to_vec()
+            };
         });
     }
 
@@ -102,13 +146,20 @@ mod tests {
     use super::*;
 
     fn at(hosts: &[u8]) -> Vec<SocketAddr> {
-        hosts.iter().map(|host| SocketAddr::from(([10, 0, 0, *host], 1))).collect()
+        hosts
+            .iter()
+            .map(|host| SocketAddr::from(([10, 0, 0, *host], 1)))
+            .collect()
     }
 
     #[test]
     fn new_members_are_learnt_and_former_ones_forgotten() {
         let folder = tempfile::tempdir().unwrap();
-        let file = MembersFile { path: folder.path().join("members"), listed: at(&[1, 2, 9]), authority: 7 };
+        let file = MembersFile {
+            path: folder.path().join("members"),
+            listed: at(&[1, 2, 9]),
+            authority: 7,
+        };
         file.members(&at(&[1, 2]), &[]);
         file.exclusions(&Exclusions::default());
         assert!(!file.path.exists(), "the client file lists all members");
@@ -117,19 +168,32 @@ mod tests {
         file.members(&at(&[3, 2]), &[]);
         assert_eq!(file.endpoints(&file.read()), at(&[2, 3, 9]));
         file.members(&at(&[3, 2, 1]), &[]);
-        assert_eq!(file.endpoints(&file.read()), at(&[1, 2, 3, 9]), "a new node has the address");
+        assert_eq!(
+            file.endpoints(&file.read()),
+            at(&[1, 2, 3, 9]),
+            "a new node has the address"
+        );
     }
 
     #[test]
     fn exclusions_count_only_for_their_authority() {
         let folder = tempfile::tempdir().unwrap();
-        let file =
-            |authority| MembersFile { path: folder.path().join("members"), listed: at(&[1, 2]), authority };
+        let file = |authority| MembersFile {
+            path: folder.path().join("members"),
+            listed: at(&[1, 2]),
+            authority,
+        };
         std::fs::write(file(7).path, "10.0.0.3:1\n").unwrap(); // as an older version writes it
-        let removed = Exclusions { removed: [(NodeId(4), None)].into(), ..Exclusions::default() };
+        let removed = Exclusions {
+            removed: [(NodeId(4), None)].into(),
+            ..Exclusions::default()
+        };
         file(7).exclusions(&removed);
         assert_eq!(
-            (file(7).endpoints(&file(7).read()), file(7).read().exclusions),
+            (
+                file(7).endpoints(&file(7).read()),
+                file(7).read().exclusions
+            ),
             (at(&[3, 1, 2]), removed)
         );
         assert!(file(8).read() == KnownMembers::default());

@@ -326,7 +326,11 @@ pub struct SimArguments {
     #[arg(
         long,
         default_value_t = 1_000,
-        default_value_if("budget", clap::builder::ArgPredicate::IsPresent, "18446744073709551615")
+        default_value_if(
+            "budget",
+            clap::builder::ArgPredicate::IsPresent,
+            "18446744073709551615"
+        )
     )]
     pub seeds: u64,
     /// Start no further seed after this time, such as 10m

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 use twinsite_floating_ip::{
-    ClientPath, ExpectedHolder, HostFinding, client_path, packets_are_not_forwarded, preflight_check,
-    preflight_check_routed,
+    ClientPath, ExpectedHolder, HostFinding, client_path, packets_are_not_forwarded,
+    preflight_check, preflight_check_routed,
 };
 use twinsite_model::spec::{DnsProviderKind, validate};
 use twinsite_model::timing::Inequality;
@@ -51,11 +51,19 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     let owners = crate::runtime::runtime()?.block_on(network::owners(&loaded, &credentials));
     let unreachable = validate::unreachable_announcements(&loaded.spec);
     for finding in validate::warnings(&loaded.spec) {
-        let list = if unreachable.contains(&finding) { &mut found.problems } else { &mut found.warnings };
+        let list = if unreachable.contains(&finding) {
+            &mut found.problems
+        } else {
+            &mut found.warnings
+        };
         list.push(finding.to_string());
     }
     for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded, &owners) {
-        let list = if forbids { &mut found.problems } else { &mut found.warnings };
+        let list = if forbids {
+            &mut found.problems
+        } else {
+            &mut found.warnings
+        };
         list.push(format!("floating IP `{ip}`: {what}"));
     }
     found.add(host::check_host(&loaded, path));
@@ -63,7 +71,11 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     found.add(check_providers(&loaded)?);
     found.add(crate::runtime::runtime()?.block_on(redis::check_redis(&loaded, arguments.network)));
     if loaded.spec.media.forward {
-        let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(&loaded, ip));
+        let held = loaded
+            .spec
+            .floating_ips
+            .iter()
+            .filter(|ip| may_hold(&loaded, ip));
         found.warnings.extend(held.filter_map(|ip| {
             let setting = packets_are_not_forwarded(ip.address)?;
             Some(format!(
@@ -73,7 +85,9 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         }));
     }
     if loaded.me.kind.serves() {
-        found.warnings.extend(Descriptors::raise().shortage(loaded.spec.proxy.connections_max));
+        found
+            .warnings
+            .extend(Descriptors::raise().shortage(loaded.spec.proxy.connections_max));
         found.problems.extend(acme_problems(&loaded));
         for certificate in check_certificates(&loaded.spec.certificates) {
             match certificate {
@@ -84,11 +98,21 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     }
     let mut reached = None;
     if arguments.network {
-        let on_network = crate::runtime::runtime()?.block_on(network::probe_all(&loaded, &credentials));
-        found.add(Findings { problems: on_network.problems, warnings: on_network.warnings });
+        let on_network =
+            crate::runtime::runtime()?.block_on(network::probe_all(&loaded, &credentials));
+        found.add(Findings {
+            problems: on_network.problems,
+            warnings: on_network.warnings,
+        });
         reached = Some(on_network.well);
     }
-    show(arguments, Some((&loaded, fits)), &loaded.spec.timing(), &found, reached)
+    show(
+        arguments,
+        Some((&loaded, fits)),
+        &loaded.spec.timing(),
+        &found,
+        reached,
+    )
 }
 
 /// Prints the findings. `of` is the node, and whether its certificate is usable.
@@ -101,7 +125,9 @@ fn show(
 ) -> Result<Exit, CliError> {
     let rules = timing.inequalities();
     let holds = problems.is_empty() && rules.iter().all(|rule| rule.holds);
-    let measured = arguments.timing.then(|| Measurements::fetch(&arguments.client));
+    let measured = arguments
+        .timing
+        .then(|| Measurements::fetch(&arguments.client));
     if arguments.client.json {
         let rules: Vec<_> = rules.iter().map(to_json).collect();
         let wait_ms = timing.wait().as_secs_f64() * 1e3;
@@ -116,16 +142,25 @@ fn show(
         }))?;
     } else {
         if let Some((loaded, fits)) = of {
-            let (name, id, cluster, site) =
-                (&loaded.me.name, loaded.me.id, &loaded.spec.cluster, &loaded.me.site);
-            let result =
-                if fits { "configuration and certificate match" } else { "its certificate cannot be used" };
+            let (name, id, cluster, site) = (
+                &loaded.me.name,
+                loaded.me.id,
+                &loaded.spec.cluster,
+                &loaded.me.site,
+            );
+            let result = if fits {
+                "configuration and certificate match"
+            } else {
+                "its certificate cannot be used"
+            };
             crate::output::line(&format!(
                 "node {name} (id {id}) of cluster {cluster}, site {site}: {result}"
             ))?;
         }
         if let Some(reached) = reached {
-            crate::output::line(&format!("{reached} ports of other hosts respond as expected"))?;
+            crate::output::line(&format!(
+                "{reached} ports of other hosts respond as expected"
+            ))?;
         }
         for warning in warnings {
             crate::output::line(&format!("warning: {warning}"))?;
@@ -148,14 +183,20 @@ fn show(
 }
 
 /// Whether other nodes accept this one's certificate, and for how long.
-fn check_certificate(loaded: &HostConfig, credentials: &TlsCredentials) -> Result<Findings, CliError> {
+fn check_certificate(
+    loaded: &HostConfig,
+    credentials: &TlsCredentials,
+) -> Result<Findings, CliError> {
     let mut found = Findings::default();
     certificate_status::preflight_check(loaded, &mut found.problems, &mut found.warnings)?;
     if let Err(error) = TlsProbe::new(credentials, &loaded.spec.cluster) {
-        let (key, cert) = (loaded.node.tls.key.display(), loaded.node.tls.cert.display());
-        found
-            .problems
-            .push(format!("{key} is not the key of {cert} ({error}): copy both files from the same folder"));
+        let (key, cert) = (
+            loaded.node.tls.key.display(),
+            loaded.node.tls.cert.display(),
+        );
+        found.problems.push(format!(
+            "{key} is not the key of {cert} ({error}): copy both files from the same folder"
+        ));
     }
     Ok(found)
 }
@@ -165,7 +206,11 @@ fn check_floating_ips(
     loaded: &HostConfig,
     owners: &BTreeMap<String, NodeId>,
 ) -> Vec<(FloatingIpName, HostFinding)> {
-    let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip));
+    let held = loaded
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| may_hold(loaded, ip));
     let found = held.flat_map(|ip| {
         let holder = match owners.get(ip.name.as_str()) {
             Some(owner) if *owner == loaded.me.id => ExpectedHolder::ThisHost,
@@ -174,8 +219,15 @@ fn check_floating_ips(
         };
         let mut found: Vec<_> = if ip.provider.is_routed() {
             let lacks =
-                preflight_check_routed(ip.address, loaded.node.permanent_interface(ip).as_ref()).err();
-            lacks.map(|error| HostFinding { forbids: true, what: error.to_string() }).into_iter().collect()
+                preflight_check_routed(ip.address, loaded.node.permanent_interface(ip).as_ref())
+                    .err();
+            lacks
+                .map(|error| HostFinding {
+                    forbids: true,
+                    what: error.to_string(),
+                })
+                .into_iter()
+                .collect()
         } else {
             loaded
                 .node
@@ -185,10 +237,16 @@ fn check_floating_ips(
         };
         let path = path_finding(client_path(
             ip.address,
-            loaded.node.interface(ip).as_ref().map(InterfaceName::as_str),
+            loaded
+                .node
+                .interface(ip)
+                .as_ref()
+                .map(InterfaceName::as_str),
         ));
         found.extend(path.filter(|finding| !found.contains(finding)));
-        found.into_iter().map(move |finding| (ip.name.clone(), finding))
+        found
+            .into_iter()
+            .map(move |finding| (ip.name.clone(), finding))
     });
     found.collect()
 }
@@ -197,10 +255,14 @@ fn check_floating_ips(
 fn path_finding(path: ClientPath) -> Option<HostFinding> {
     match path {
         ClientPath::Good | ClientPath::Unknown => None,
-        ClientPath::NoCarrier(what) => Some(HostFinding { forbids: true, what }),
-        ClientPath::NoRoute(what) | ClientPath::GatewaySilent(what) => {
-            Some(HostFinding { forbids: false, what })
-        }
+        ClientPath::NoCarrier(what) => Some(HostFinding {
+            forbids: true,
+            what,
+        }),
+        ClientPath::NoRoute(what) | ClientPath::GatewaySilent(what) => Some(HostFinding {
+            forbids: false,
+            what,
+        }),
     }
 }
 
@@ -211,7 +273,10 @@ const NOT_CHECKED: &str = "its servers were not checked, to keep within the prov
 fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
     let provider_clients = ProviderClients::new(&loaded.node.provider)?;
     let ways = loaded.spec.floating_ips.iter().filter_map(|ip| {
-        Some((&ip.name, provider_clients.routing_api(ip.provider, destination(&loaded.spec, ip))?))
+        Some((
+            &ip.name,
+            provider_clients.routing_api(ip.provider, destination(&loaded.spec, ip))?,
+        ))
     });
     let ways: Vec<_> = ways.collect();
     let mut found = Findings::default();
@@ -222,15 +287,25 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
         for (ip, way) in ways {
             match timeout(RESPONSE_TIMEOUT, way.routing()).await {
                 Ok(Ok(_)) => {
-                    let findings =
-                        way.preflight_check().await.unwrap_or_else(|| vec![NOT_CHECKED.to_owned()]);
-                    found.warnings.extend(findings.iter().map(|what| format!("floating IP `{ip}`: {what}")));
+                    let findings = way
+                        .preflight_check()
+                        .await
+                        .unwrap_or_else(|| vec![NOT_CHECKED.to_owned()]);
+                    found.warnings.extend(
+                        findings
+                            .iter()
+                            .map(|what| format!("floating IP `{ip}`: {what}")),
+                    );
                 }
                 Ok(Err(RoutedError::Deferred(_))) => {
-                    found.warnings.push(format!("floating IP `{ip}`: {NOT_CHECKED}"));
+                    found
+                        .warnings
+                        .push(format!("floating IP `{ip}`: {NOT_CHECKED}"));
                 }
                 Ok(Err(error)) => found.problems.push(format!("floating IP `{ip}`: {error}")),
-                Err(_) => found.problems.push(format!("floating IP `{ip}`: its provider does not respond")),
+                Err(_) => found
+                    .problems
+                    .push(format!("floating IP `{ip}`: its provider does not respond")),
             }
         }
     });
@@ -239,26 +314,37 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
 
 /// Returns what this host lacks to order certificates.
 fn acme_problems(loaded: &HostConfig) -> Vec<String> {
-    let Some(acme) = &loaded.spec.acme else { return Vec::new() };
+    let Some(acme) = &loaded.spec.acme else {
+        return Vec::new();
+    };
     let missing = match acme.dns {
         Some(DnsProviderKind::Ovh) if matches!(loaded.node.provider.ovh(), Ok(None)) => Some("ovh"),
         Some(DnsProviderKind::Exec) if loaded.node.provider.dns().is_none() => Some("dns"),
         _ => None,
     };
     let missing = missing.map(|table| {
-        format!("acme.dns: this host cannot change DNS records; add [provider.{table}] to node.toml")
+        format!(
+            "acme.dns: this host cannot change DNS records; add [provider.{table}] to node.toml"
+        )
     });
-    let key_files =
-        acme.authorities().into_iter().filter_map(|authority| Some(authority.external_account?.key_file));
+    let key_files = acme
+        .authorities()
+        .into_iter()
+        .filter_map(|authority| Some(authority.external_account?.key_file));
     let unreadable = key_files.chain(acme.ca_file.clone()).filter_map(|path| {
         let error = std::fs::File::open(&path).err()?;
-        Some(format!("[acme] names {}: {error}; put the file on every serving host", path.display()))
+        Some(format!(
+            "[acme] names {}: {error}; put the file on every serving host",
+            path.display()
+        ))
     });
     missing.into_iter().chain(unreadable).collect()
 }
 
 fn profile(name: &str) -> Result<Profile, CliError> {
-    let named = Profile::ALL.into_iter().find(|profile| profile.to_string() == name);
+    let named = Profile::ALL
+        .into_iter()
+        .find(|profile| profile.to_string() == name);
     named.ok_or_else(|| CliError::Usage(format!("--profile `{name}`: write lan, region or wan")))
 }
 
@@ -266,7 +352,12 @@ fn print_timing(timing: &Timing, rules: &[Inequality]) -> Result<(), CliError> {
     let mut table = crate::output::table(&["", "RULE", "NUMBERS", "WHY"]);
     for rule in rules {
         let mark = if rule.holds { "ok" } else { "BROKEN" };
-        table.add_row([mark, rule.rule, &format!("{:?} < {:?}", rule.low, rule.high), rule.why]);
+        table.add_row([
+            mark,
+            rule.rule,
+            &format!("{:?} < {:?}", rule.low, rule.high),
+            rule.why,
+        ]);
     }
     crate::output::line(&table.to_string())?;
     crate::output::line(&format!(

@@ -14,7 +14,10 @@ pub(super) fn ask(question: &str) -> Result<bool, CliError> {
     let read = write!(anstream::stderr(), "{question} [y/N] ")
         .and_then(|()| anstream::stderr().flush())
         .and_then(|()| io::stdin().lock().read_line(&mut answer));
-    read.map_err(|source| CliError::System { what: "read an answer", source })?;
+    read.map_err(|source| CliError::System {
+        what: "read an answer",
+        source,
+    })?;
     Ok(is_yes(&answer))
 }
 

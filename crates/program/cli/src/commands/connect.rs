@@ -24,12 +24,18 @@ pub(super) fn enter_cluster_namespace(client: &ClientArguments) -> Result<(), Cl
 pub(super) fn is_out_of_reach(error: &ApiError) -> bool {
     matches!(
         error.reason,
-        ErrorReason::NoQuorum | ErrorReason::Unavailable | ErrorReason::NotLeader | ErrorReason::Busy
+        ErrorReason::NoQuorum
+            | ErrorReason::Unavailable
+            | ErrorReason::NotLeader
+            | ErrorReason::Busy
     )
 }
 
 /// Returns the named client file, or else that of an admin in the cluster folder.
-pub(super) fn client_file(folder: &ClusterFolder, named: Option<&Path>) -> Result<ClientFile, CliError> {
+pub(super) fn client_file(
+    folder: &ClusterFolder,
+    named: Option<&Path>,
+) -> Result<ClientFile, CliError> {
     match (named, folder.admin()) {
         (None, Some(admin)) => ClientFile::find(Some(&admin)),
         (named, _) => ClientFile::find(named),

@@ -24,7 +24,10 @@ pub(super) fn run(command: &DrillCommand) -> Result<Exit, CliError> {
         DrillCommand::Check(arguments) => check::run(arguments),
         DrillCommand::Run(arguments) if arguments.live.live => {
             let LiveRunArguments { client, .. } = &arguments.live;
-            let client = ClientArguments { client: client.clone(), json: arguments.outcome.json };
+            let client = ClientArguments {
+                client: client.clone(),
+                json: arguments.outcome.json,
+            };
             on_live(&client, live::run(arguments, &client))
         }
         DrillCommand::Abort(arguments) if arguments.live.live => {
@@ -36,7 +39,9 @@ pub(super) fn run(command: &DrillCommand) -> Result<Exit, CliError> {
             on_live(&client, live::history(&client))
         }
         DrillCommand::Report(arguments) if arguments.live.live => {
-            let client = arguments.live.client(arguments.format() == ReportFormat::Json);
+            let client = arguments
+                .live
+                .client(arguments.format() == ReportFormat::Json);
             on_live(&client, live::report(arguments, &client))
         }
         DrillCommand::Run(arguments) => run::run(arguments),

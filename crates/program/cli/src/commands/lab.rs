@@ -10,7 +10,8 @@ mod supervisor;
 mod up;
 
 use arguments::{
-    CutArguments, DownArguments, LabCommand, LinkArguments, ProcessArguments, ShellArguments, UpArguments,
+    CutArguments, DownArguments, LabCommand, LinkArguments, ProcessArguments, ShellArguments,
+    UpArguments,
 };
 
 use crate::error::{CliError, Exit};
@@ -73,11 +74,20 @@ pub(super) fn find(name: Option<&LabName>) -> Result<RegisteredLab, CliError> {
     }
     let mut labs = register.labs()?;
     match (labs.pop(), labs.is_empty()) {
-        (None, _) => Err(CliError::Unreachable("no lab is up; `twinsite lab up` starts one".to_owned())),
+        (None, _) => Err(CliError::Unreachable(
+            "no lab is up; `twinsite lab up` starts one".to_owned(),
+        )),
         (Some(found), true) => Ok(found),
         (Some(last), false) => {
-            let names: Vec<_> = labs.iter().chain([&last]).map(|found| found.name.as_str()).collect();
-            Err(CliError::Usage(format!("several labs exist: use --name with one of {}", names.join(", "))))
+            let names: Vec<_> = labs
+                .iter()
+                .chain([&last])
+                .map(|found| found.name.as_str())
+                .collect();
+            Err(CliError::Usage(format!(
+                "several labs exist: use --name with one of {}",
+                names.join(", ")
+            )))
         }
     }
 }
@@ -91,7 +101,10 @@ fn running_record(found: &RegisteredLab) -> Result<&Record, CliError> {
 /// Returns the error text for a lab whose supervisor has exited.
 pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
     let name = &found.name;
-    let pid = found.record.as_ref().map_or_else(String::new, |record| format!(" {}", record.supervisor.pid));
+    let pid = found
+        .record
+        .as_ref()
+        .map_or_else(String::new, |record| format!(" {}", record.supervisor.pid));
     format!(
         "the supervisor process{pid} of the lab `{name}` is gone, killed perhaps; `twinsite lab down \
          --name {name}` removes the leftovers"
@@ -99,11 +112,15 @@ pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
 }
 
 /// Sends a request to the lab's supervisor.
-pub(super) fn ask_supervisor(found: &RegisteredLab, request: LabRequest) -> Result<LabResponse, CliError> {
+pub(super) fn ask_supervisor(
+    found: &RegisteredLab,
+    request: LabRequest,
+) -> Result<LabResponse, CliError> {
     let record = running_record(found)?;
     if !found.control().exists() {
         let (name, pid) = (&found.name, record.supervisor.pid);
-        let problem = format!("the lab `{name}` is starting or stopping (process {pid}); try again");
+        let problem =
+            format!("the lab `{name}` is starting or stopping (process {pid}); try again");
         return Err(CliError::Unreachable(problem));
     }
     match ask(&found.control(), request, ANSWER_TIMEOUT) {
@@ -122,24 +139,32 @@ fn request_change(name: Option<&LabName>, request: LabRequest) -> Result<Exit, C
     match ask_supervisor(&find(name)?, request)? {
         LabResponse::Done(message) => output::line(&message).map(|()| Exit::Done),
         LabResponse::Refused(why) => Err(CliError::Refused(why)),
-        LabResponse::Status(_) => {
-            Err(CliError::Refused("received an answer that does not match the request".to_owned()))
-        }
+        LabResponse::Status(_) => Err(CliError::Refused(
+            "received an answer that does not match the request".to_owned(),
+        )),
     }
 }
 
 fn act(arguments: &ProcessArguments, act: ProcessAction) -> Result<Exit, CliError> {
-    request_change(arguments.name.as_ref(), LabRequest::Process { name: arguments.process.clone(), act })
+    request_change(
+        arguments.name.as_ref(),
+        LabRequest::Process {
+            name: arguments.process.clone(),
+            act,
+        },
+    )
 }
 
 fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
     let request = match (&arguments.from, &arguments.to) {
-        (Some(from), Some(to)) if arguments.heal => LabRequest::Heal { from: from.clone(), to: to.clone() },
+        (Some(from), Some(to)) if arguments.heal => LabRequest::Heal {
+            from: from.clone(),
+            to: to.clone(),
+        },
         (Some(from), Some(to)) => {
             let change = &arguments.change;
             if change.is_empty() {
-                let problem =
-                    "specify a change to the link: --delay, --jitter, --loss, --rate, --cut or --heal";
+                let problem = "specify a change to the link: --delay, --jitter, --loss, --rate, --cut or --heal";
                 return Err(CliError::Usage(problem.to_owned()));
             }
             LabRequest::Link(LinkChange {
@@ -161,7 +186,10 @@ fn cut(arguments: &CutArguments) -> Result<Exit, CliError> {
     let name = arguments.host.clone();
     let request = match arguments.fault {
         Some(kind) => LabRequest::Fault { name, kind },
-        None => LabRequest::Host { name, cut: !arguments.heal },
+        None => LabRequest::Host {
+            name,
+            cut: !arguments.heal,
+        },
     };
     request_change(arguments.name.as_ref(), request)
 }
@@ -172,7 +200,11 @@ fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
     let record = running_record(&found)?;
     let Some(host) = record.host(&arguments.host) else {
         let names: Vec<_> = record.hosts.iter().map(|host| host.name.as_str()).collect();
-        let problem = format!("there is no host `{}`; known hosts: {}", arguments.host, names.join(", "));
+        let problem = format!(
+            "there is no host `{}`; known hosts: {}",
+            arguments.host,
+            names.join(", ")
+        );
         return Err(CliError::Usage(problem));
     };
     let mut command = Command::new("ip");
@@ -195,20 +227,30 @@ fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
         }
     }
     let prompt = format!("({} {}) ", found.name, host.name);
-    command.env("TWINSITE_LAB", found.name.as_str()).env("TWINSITE_LAB_HOST", &host.name);
+    command
+        .env("TWINSITE_LAB", found.name.as_str())
+        .env("TWINSITE_LAB_HOST", &host.name);
     command.env("TWINSITE_CLIENT", found.client_file());
     // `PS1` is for sh. bash sets its prompt in its start-up files, so `PROMPT_COMMAND` prepends ours.
     command.env("PS1", format!("{prompt}# "));
-    command.env("PROMPT_COMMAND", format!("case $PS1 in '{prompt}'*) ;; *) PS1=\"{prompt}$PS1\";; esac"));
+    command.env(
+        "PROMPT_COMMAND",
+        format!("case $PS1 in '{prompt}'*) ;; *) PS1=\"{prompt}$PS1\";; esac"),
+    );
     command.env("PATH", path_with_this_program());
     let source = command.exec();
-    Err(CliError::System { what: "run `ip netns exec`", source })
+    Err(CliError::System {
+        what: "run `ip netns exec`",
+        source,
+    })
 }
 
 /// Returns a search path in which `twinsite` resolves to this program.
 fn path_with_this_program() -> OsString {
     let usual = std::env::var_os("PATH").unwrap_or_default();
-    let own = std::env::current_exe().ok().and_then(|program| program.parent().map(PathBuf::from));
+    let own = std::env::current_exe()
+        .ok()
+        .and_then(|program| program.parent().map(PathBuf::from));
     let folders = own.into_iter().chain(std::env::split_paths(&usual));
     std::env::join_paths(folders).unwrap_or(usual)
 }
@@ -220,19 +262,17 @@ fn down(arguments: &DownArguments) -> Result<Exit, CliError> {
         name => match find(name.as_ref()) {
             Ok(found) => vec![found],
             // The lab is already down.
-            Err(CliError::Register(LabRegistryError::Unknown { .. }) | CliError::Unreachable(_)) => {
-                Vec::new()
-            }
+            Err(
+                CliError::Register(LabRegistryError::Unknown { .. }) | CliError::Unreachable(_),
+            ) => Vec::new(),
             Err(error) => return Err(error),
         },
     };
     if labs.is_empty() {
-        output::line(
-            &arguments
-                .name
-                .as_ref()
-                .map_or_else(|| "no lab is up".to_owned(), |name| format!("no lab called `{name}` is up")),
-        )?;
+        output::line(&arguments.name.as_ref().map_or_else(
+            || "no lab is up".to_owned(),
+            |name| format!("no lab called `{name}` is up"),
+        ))?;
     }
     for found in &labs {
         take_down(found)?;
@@ -258,19 +298,28 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     client_file::forget_demo(&found.client_file());
     if !removed.left.is_empty() {
         let left: Vec<_> = removed.left.iter().map(ToString::to_string).collect();
-        let problem = format!("cannot stop these processes of the lab `{name}`: {}", left.join(", "));
+        let problem = format!(
+            "cannot stop these processes of the lab `{name}`: {}",
+            left.join(", ")
+        );
         return Err(CliError::Refused(problem));
     }
     output::line(&if was_kept {
         format!("the lab `{name}` is down")
     } else {
-        format!("removed the leftovers of the lab `{name}`: {} namespaces", removed.namespaces)
+        format!(
+            "removed the leftovers of the lab `{name}`: {} namespaces",
+            removed.namespaces
+        )
     })
 }
 
 /// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any leftovers.
 fn stop_supervisor(found: &RegisteredLab, supervisor: ProcessIdentity) -> Result<(), CliError> {
-    let failed = |source| CliError::System { what: "stop the lab's supervisor", source };
+    let failed = |source| CliError::System {
+        what: "stop the lab's supervisor",
+        source,
+    };
     let timeout = match ask(&found.control(), LabRequest::Down, HEARING_MAX) {
         Ok(_) => GOING_DOWN_MAX,
         // The supervisor is starting, hung, or already shutting down.
@@ -286,7 +335,9 @@ fn stop_supervisor(found: &RegisteredLab, supervisor: ProcessIdentity) -> Result
     if supervisor.wait(TERMINATION_MAX) {
         return Ok(());
     }
-    let problem =
-        format!("cannot stop process {}, the supervisor of the lab `{}`", supervisor.pid, found.name);
+    let problem = format!(
+        "cannot stop process {}, the supervisor of the lab `{}`",
+        supervisor.pid, found.name
+    );
     Err(CliError::Refused(problem))
 }

@@ -17,13 +17,19 @@ pub(super) fn write(command: Command, folder: &Path) -> io::Result<()> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
     for (file, schema) in configuration_files() {
-        std::fs::write(folder.join(format!("twinsite-{file}.5")), manual_page(file, schema.as_value()))?;
+        std::fs::write(
+            folder.join(format!("twinsite-{file}.5")),
+            manual_page(file, schema.as_value()),
+        )?;
     }
     write_page(command, folder)
 }
 
 fn write_page(command: Command, folder: &Path) -> io::Result<()> {
-    for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
+    for inner in command
+        .get_subcommands()
+        .filter(|inner| !inner.is_hide_set())
+    {
         write_page(inner.clone(), folder)?;
     }
     let (name, text) = page(command)?;
@@ -32,7 +38,10 @@ fn write_page(command: Command, folder: &Path) -> io::Result<()> {
 
 /// Returns the file name and the content of a page.
 fn page(command: Command) -> io::Result<(String, String)> {
-    let after = command.get_after_long_help().or_else(|| command.get_after_help()).map(ToString::to_string);
+    let after = command
+        .get_after_long_help()
+        .or_else(|| command.get_after_help())
+        .map(ToString::to_string);
     let command = match &after {
         Some(_) => command.after_help(MARK).after_long_help(MARK),
         None => command,
@@ -44,7 +53,10 @@ fn page(command: Command) -> io::Result<(String, String)> {
     // Without `.nh`, a long address or option is broken with a hyphen that is not part of it.
     let page = page.replacen(".SH NAME\n", ".nh\n.SH NAME\n", 1);
     let marked = format!(".SH EXTRA\n{}\n", MARK.replace('-', "\\-"));
-    Ok((man.get_filename(), page.replace(&marked, &after.as_deref().map(section).unwrap_or_default())))
+    Ok((
+        man.get_filename(),
+        page.replace(&marked, &after.as_deref().map(section).unwrap_or_default()),
+    ))
 }
 
 /// The text after the options. Indented lines are examples and stay as they are; the others are prose.
@@ -75,9 +87,16 @@ fn section(text: &str) -> String {
 
 /// Escapes the characters that `groff` would print as typographic ones, which no shell understands.
 fn escape_typographic(page: String) -> String {
-    [("'", r"\*(Aq"), ("`", r"\(ga"), ("^", r"\(ha"), ("~", r"\(ti")]
-        .iter()
-        .fold(page, |page, (character, escape)| page.replace(character, escape))
+    [
+        ("'", r"\*(Aq"),
+        ("`", r"\(ga"),
+        ("^", r"\(ha"),
+        ("~", r"\(ti"),
+    ]
+    .iter()
+    .fold(page, |page, (character, escape)| {
+        page.replace(character, escape)
+    })
 }
 
 #[cfg(test)]
@@ -109,11 +128,18 @@ mod tests {
         let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
         assert!(read("twinsite-init.1").contains(".EX\n  twinsite init \\-\\-site gra=10.1.0.1"));
         assert!(read("twinsite-cluster.5").contains("\\fBfailovers_max\\fR (default: 2)"));
-        let pages: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|page| page.unwrap()).collect();
+        let pages: Vec<_> = std::fs::read_dir(folder.path())
+            .unwrap()
+            .map(|page| page.unwrap())
+            .collect();
         assert!(pages.len() > 40, "{}", pages.len());
         for page in pages {
             let text = std::fs::read_to_string(page.path()).unwrap();
-            assert!(!text.contains("AFTER") && !text.contains(".SH EXTRA"), "{}", page.path().display());
+            assert!(
+                !text.contains("AFTER") && !text.contains(".SH EXTRA"),
+                "{}",
+                page.path().display()
+            );
         }
     }
 }

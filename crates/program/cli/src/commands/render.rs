@@ -33,7 +33,11 @@ pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
             let alone = fragments.len() == 1;
             for Fragment { path, text } in &fragments {
                 // Prefix each file with its path to separate the files.
-                let head = if alone { String::new() } else { format!("# ---- {} ----\n", path.display()) };
+                let head = if alone {
+                    String::new()
+                } else {
+                    format!("# ---- {} ----\n", path.display())
+                };
                 output::line(&format!("{head}{}", text.trim_end()))?;
             }
         }
@@ -44,7 +48,10 @@ pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
 fn write(folder: &Path, fragments: &[Fragment]) -> Result<(), CliError> {
     for Fragment { path, text } in fragments {
         let path = folder.join(path.file_name().unwrap_or(path.as_os_str()));
-        let failed = |source| CliError::Write { path: path.clone(), source };
+        let failed = |source| CliError::Write {
+            path: path.clone(),
+            source,
+        };
         fs::create_dir_all(folder).map_err(failed)?;
         fs::write(&path, text).map_err(failed)?;
         output::line(&path.display().to_string())?;

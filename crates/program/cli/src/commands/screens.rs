@@ -8,12 +8,23 @@ use clap::CommandFactory;
 use twinsite_api::v1;
 
 const MINUTE_MS: u64 = 60_000;
-const TOKEN: Option<v1::Token> = Some(v1::Token { generation: 1, epoch: 4 });
-const NODES: [(u64, &str, &str); 3] = [(1, "gra-1", "gra"), (2, "sbg-1", "sbg"), (3, "wit-1", "wit")];
+const TOKEN: Option<v1::Token> = Some(v1::Token {
+    generation: 1,
+    epoch: 4,
+});
+const NODES: [(u64, &str, &str); 3] = [
+    (1, "gra-1", "gra"),
+    (2, "sbg-1", "sbg"),
+    (3, "wit-1", "wit"),
+];
 
 /// Compares a screen with its file, without the spaces that tables leave at the end of a line.
 pub(super) fn assert_screen(name: &str, screen: &str) {
-    let screen = screen.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
+    let screen = screen
+        .lines()
+        .map(str::trim_end)
+        .collect::<Vec<_>>()
+        .join("\n");
     insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
         insta::assert_snapshot!(name, screen);
     });
@@ -29,17 +40,32 @@ pub(super) struct SampleCluster {
 impl SampleCluster {
     /// Returns a cluster in which gra-1 owns the address and the witness leads.
     pub(super) fn healthy() -> Self {
-        Self { state: state(), health: health(), explanation: explanation() }
+        Self {
+            state: state(),
+            health: health(),
+            explanation: explanation(),
+        }
     }
 
     /// Returns a paused cluster that has lost sbg. The remaining instance announces a wrong address.
     pub(super) fn degraded() -> Self {
-        let Self { mut state, mut health, mut explanation } = Self::healthy();
+        let Self {
+            mut state,
+            mut health,
+            mut explanation,
+        } = Self::healthy();
         let silent = "sbg-1 is not heard";
         state.upstreams[0].announced_ip = "192.0.2.99".into();
         state.upstreams[1].set_verdict(v1::Verdict::Unhealthy);
         state.upstreams[1].evidence = vec!["gra-1: connection refused".into()];
-        state.redis.as_mut().unwrap().primary.as_mut().unwrap().paired = false;
+        state
+            .redis
+            .as_mut()
+            .unwrap()
+            .primary
+            .as_mut()
+            .unwrap()
+            .paired = false;
         state.pause = Some(v1::Pause {
             since_ms: NOW_MS,
             until_ms: NOW_MS + 30 * MINUTE_MS,
@@ -50,7 +76,10 @@ impl SampleCluster {
             severity: v1::Severity::Warning.into(),
             text: "Served, but a failover is not possible now".into(),
         });
-        health.alarms = vec![v1::Alarm { title: silent.into(), ..Default::default() }];
+        health.alarms = vec![v1::Alarm {
+            title: silent.into(),
+            ..Default::default()
+        }];
         health.members[1].heard = Some(false);
         health.tolerated_failures = Some(0);
         health.truths[0].outside.remove(0);
@@ -59,12 +88,19 @@ impl SampleCluster {
         health.redis[0].linked = false;
         health.redis[0].impairments = vec!["its disk is full".into()];
         health.redis_problems = vec![silent.into()];
-        explanation.failover =
-            Some(v1::Forecast { possible: Some(false), why_not: vec![silent.into()], ..Default::default() });
+        explanation.failover = Some(v1::Forecast {
+            possible: Some(false),
+            why_not: vec![silent.into()],
+            ..Default::default()
+        });
         explanation.candidates[0].rank = None;
         explanation.candidates[0].unfit = silent.into();
         explanation.tolerated_failures = Some(0);
-        Self { state, health, explanation }
+        Self {
+            state,
+            health,
+            explanation,
+        }
     }
 }
 
@@ -115,7 +151,10 @@ fn state() -> v1::State {
         why: "the primary does not respond".into(),
         began_ms: since_ms - 420,
         ended_ms: since_ms,
-        loss: Some(v1::RedisLoss { bytes: 0, last_ns: Some(1_600_000_000) }),
+        loss: Some(v1::RedisLoss {
+            bytes: 0,
+            last_ns: Some(1_600_000_000),
+        }),
         ..Default::default()
     };
     v1::State {
@@ -132,7 +171,11 @@ fn state() -> v1::State {
             owner: Some(owner()),
             ..Default::default()
         }],
-        redis: Some(v1::Redis { primary: Some(primary), changing: None, moves: vec![change] }),
+        redis: Some(v1::Redis {
+            primary: Some(primary),
+            changing: None,
+            moves: vec![change],
+        }),
         ..Default::default()
     }
 }
@@ -171,7 +214,11 @@ fn health() -> v1::ClusterHealth {
         }),
         truths: vec![v1::FloatingIpTruth {
             floating_ip: "public".into(),
-            held_by: vec![v1::Holder { node: 1, node_name: "gra-1".into(), token: TOKEN }],
+            held_by: vec![v1::Holder {
+                node: 1,
+                node_name: "gra-1".into(),
+                token: TOKEN,
+            }],
             outside: vec![probe("sbg-1"), probe("wit-1")],
             ..Default::default()
         }],
@@ -201,20 +248,37 @@ fn explanation() -> v1::Explanation {
             after_silence_moves: 3,
             ..Default::default()
         }),
-        candidates: vec![v1::Candidate { node_name: "sbg-1".into(), rank: Some(0), ..Default::default() }],
+        candidates: vec![v1::Candidate {
+            node_name: "sbg-1".into(),
+            rank: Some(0),
+            ..Default::default()
+        }],
         tolerated_failures: Some(1),
         ..Default::default()
     }
 }
 
 fn samples() -> [(&'static str, SampleCluster); 2] {
-    [("healthy", SampleCluster::healthy()), ("degraded", SampleCluster::degraded())]
+    [
+        ("healthy", SampleCluster::healthy()),
+        ("degraded", SampleCluster::degraded()),
+    ]
 }
 
 #[test]
 fn explain_shows_the_owner_and_its_successor() {
-    for (name, SampleCluster { state, explanation, .. }) in samples() {
-        let screen = [explain::text(&explanation), explain::announced_text(&state.upstreams)].join("\n");
+    for (
+        name,
+        SampleCluster {
+            state, explanation, ..
+        },
+    ) in samples()
+    {
+        let screen = [
+            explain::text(&explanation),
+            explain::announced_text(&state.upstreams),
+        ]
+        .join("\n");
         assert_screen(&format!("explain-{name}"), &screen);
     }
 }
@@ -246,14 +310,36 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
         from_name: "gra-1".into(),
         target_name: "sbg-1".into(),
         steps: vec![
-            step(v1::Step::Drain, "the owner accepts no new requests and finishes the running ones", 5_000),
-            step(v1::Step::Move, "the target gets the next token and the address", 200),
-            step(v1::Step::Verify, "another node reaches the address and sees the new token", 3_000),
+            step(
+                v1::Step::Drain,
+                "the owner accepts no new requests and finishes the running ones",
+                5_000,
+            ),
+            step(
+                v1::Step::Move,
+                "the target gets the next token and the address",
+                200,
+            ),
+            step(
+                v1::Step::Verify,
+                "another node reaches the address and sees the new token",
+                3_000,
+            ),
         ],
         rules: vec![
             rule("target-ready", true, false, "sbg-1 reports and is ready"),
-            rule("store-reachable", false, true, "sbg-1 does not reach the session store"),
-            rule("target-healthy", false, false, "site sbg has 0 healthy upstreams; 2 are needed"),
+            rule(
+                "store-reachable",
+                false,
+                true,
+                "sbg-1 does not reach the session store",
+            ),
+            rule(
+                "target-healthy",
+                false,
+                false,
+                "site sbg has 0 healthy upstreams; 2 are needed",
+            ),
         ],
         refusal: "forbidden by target-healthy".into(),
         predicted_outage_ms: 40,
@@ -273,6 +359,8 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
 #[test]
 fn the_help_lists_commands_examples_and_exit_codes() {
     // The width would otherwise be that of the terminal in which the test runs.
-    let help = CliArguments::command().term_width(110).try_get_matches_from(["twinsite", "--help"]);
+    let help = CliArguments::command()
+        .term_width(110)
+        .try_get_matches_from(["twinsite", "--help"]);
     assert_screen("help", &help.unwrap_err().to_string());
 }

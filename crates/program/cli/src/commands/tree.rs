@@ -5,9 +5,9 @@ use super::administer::bootstrap::{InitArguments, InviteArguments, JoinArguments
 use super::administer::certificates_arguments::{CertificatesCommand, CertifyArguments};
 use super::administer::server_certificates::ServerCertificateCommand;
 use super::arguments::{
-    AbortArguments, CheckArguments, CompareArguments, DemoArguments, ExplainArguments, MeetingArguments,
-    MoveArguments, NodeArguments, QueryArguments, RecoverArguments, ReloadArguments, SimArguments,
-    StatusArguments, SwitchoverArguments, WatchArguments,
+    AbortArguments, CheckArguments, CompareArguments, DemoArguments, ExplainArguments,
+    MeetingArguments, MoveArguments, NodeArguments, QueryArguments, RecoverArguments,
+    ReloadArguments, SimArguments, StatusArguments, SwitchoverArguments, WatchArguments,
 };
 use super::configure::adapt::AdaptArguments;
 use super::configure::schema::SchemaArguments;
@@ -259,10 +259,24 @@ mod tests {
     #[test]
     fn the_help_names_every_command_on_one_screen() {
         let words: Vec<_> = HELP_TEMPLATE.split([' ', ',', '\n']).collect();
-        for command in CliArguments::command().get_subcommands().filter(|command| !command.is_hide_set()) {
-            assert!(words.contains(&command.get_name()), "{}", command.get_name());
+        for command in CliArguments::command()
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set())
+        {
+            assert!(
+                words.contains(&command.get_name()),
+                "{}",
+                command.get_name()
+            );
         }
-        assert!(CliArguments::command().render_help().to_string().lines().count() <= 32);
+        assert!(
+            CliArguments::command()
+                .render_help()
+                .to_string()
+                .lines()
+                .count()
+                <= 32
+        );
     }
 
     #[test]

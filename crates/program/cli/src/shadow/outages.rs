@@ -79,16 +79,30 @@ mod tests {
         assert_eq!(outages.observe(at(0), false), None);
         assert_eq!(outages.observe(at(1), true), None);
         assert_eq!(outages.observe(at(2), false), Some(OutageEvent::Began));
-        assert_eq!(outages.observe(at(5), true), Some(OutageEvent::Over(Duration::from_secs(3))));
+        assert_eq!(
+            outages.observe(at(5), true),
+            Some(OutageEvent::Over(Duration::from_secs(3)))
+        );
         assert_eq!(outages.observe(at(6), false), Some(OutageEvent::Began));
         outages.forget();
         assert_eq!(outages.observe(at(90), false), None);
         assert_eq!(outages.observe(at(99), true), None);
         outages.end(at(100));
         let once = Duration::from_secs(3);
-        assert_eq!(outages.sum(), OutageTotals { count: 1, longest: once, together: once });
+        assert_eq!(
+            outages.sum(),
+            OutageTotals {
+                count: 1,
+                longest: once,
+                together: once
+            }
+        );
         outages.observe(at(101), false);
         outages.end(at(105));
-        assert_eq!(outages.sum().longest, Duration::from_secs(4), "it lasted until the end");
+        assert_eq!(
+            outages.sum().longest,
+            Duration::from_secs(4),
+            "it lasted until the end"
+        );
     }
 }

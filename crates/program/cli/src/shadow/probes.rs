@@ -43,29 +43,55 @@ enum ProbeCriterion {
 impl HostProbes {
     /// Starts probing the targets in the specification.
     pub(super) fn start(spec: &ClusterSpec) -> Self {
-        let timeout = (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
+        let timeout =
+            (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
         let mut tasks = JoinSet::new();
         let mut listen = |address, answer| {
             let (known, listen) = watch::channel(None);
             tasks.spawn(probe(address, timeout, answer, known));
             listen
         };
-        let hosts = spec.nodes.iter().map(|node| (node.id, listen(node.peer, ProbeCriterion::Any))).collect();
+        let hosts = spec
+            .nodes
+            .iter()
+            .map(|node| (node.id, listen(node.peer, ProbeCriterion::Any)))
+            .collect();
         let addresses = spec.floating_ips.iter().filter_map(|ip| {
             let port = ip.ports.first()?;
-            Some((ip.name.clone(), listen(SocketAddr::new(ip.address, *port), ProbeCriterion::Connection)))
+            Some((
+                ip.name.clone(),
+                listen(
+                    SocketAddr::new(ip.address, *port),
+                    ProbeCriterion::Connection,
+                ),
+            ))
         });
         let addresses = addresses.collect();
         let upstreams = UpstreamProbes::start(DialMap::default(), u64::from(std::process::id()));
-        upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
-        Self { hosts, addresses, opinions: upstreams.opinions(), _upstreams: upstreams, _tasks: tasks }
+        upstreams.configure(
+            &spec.health,
+            spec.upstreams.iter().map(UpstreamTarget::of).collect(),
+        );
+        Self {
+            hosts,
+            addresses,
+            opinions: upstreams.opinions(),
+            _upstreams: upstreams,
+            _tasks: tasks,
+        }
     }
 
     /// Returns the current results, or `None` until every host and address has one.
     pub(super) fn snapshot(&mut self) -> Option<ProbeSnapshot> {
-        let hosts: Option<BTreeMap<_, _>> =
-            self.hosts.iter().map(|(node, listen)| Some((*node, (*listen.borrow())?))).collect();
-        let addresses = self.addresses.iter().map(|(ip, listen)| Some((ip.clone(), (*listen.borrow())?)));
+        let hosts: Option<BTreeMap<_, _>> = self
+            .hosts
+            .iter()
+            .map(|(node, listen)| Some((*node, (*listen.borrow())?)))
+            .collect();
+        let addresses = self
+            .addresses
+            .iter()
+            .map(|(ip, listen)| Some((ip.clone(), (*listen.borrow())?)));
         let opinions = self.opinions.borrow();
         let upstreams = opinions.iter().map(|(upstream, opinion)| UpstreamView {
             upstream: upstream.clone(),

@@ -43,10 +43,17 @@ enum Column {
 impl ShadowReporter {
     /// Creates a reporter for this cluster.
     pub(super) fn new(spec: &ClusterSpec, json: bool) -> Self {
-        let addresses = spec.floating_ips.iter().map(|ip| (ip.name.clone(), ip.address.to_string()));
+        let addresses = spec
+            .floating_ips
+            .iter()
+            .map(|ip| (ip.name.clone(), ip.address.to_string()));
         Self {
             json,
-            names: spec.nodes.iter().map(|node| (node.id, node.name.to_string())).collect(),
+            names: spec
+                .nodes
+                .iter()
+                .map(|node| (node.id, node.name.to_string()))
+                .collect(),
             addresses: addresses.collect(),
             instances: spec.upstreams.len(),
             before: ProbeSnapshot {
@@ -69,12 +76,16 @@ impl ShadowReporter {
     }
 
     fn name(&self, node: NodeId) -> String {
-        self.names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
+        self.names
+            .get(&node)
+            .cloned()
+            .unwrap_or_else(|| format!("node {node}"))
     }
 
     /// Prints the number of observed hosts, instances and addresses.
     pub(super) fn print_start(&self) -> Result<(), CliError> {
-        let (hosts, instances, addresses) = (self.names.len(), self.instances, self.addresses.len());
+        let (hosts, instances, addresses) =
+            (self.names.len(), self.instances, self.addresses.len());
         let what = format!("{hosts} hosts, {instances} instances, {addresses} addresses");
         self.print_line(
             Column::Seen,
@@ -90,20 +101,39 @@ impl ShadowReporter {
         }
         let before = std::mem::replace(&mut self.before, seen.clone());
         for gone in before.hosts.difference(&seen.hosts) {
-            self.print_line(Column::Seen, "host", &format!("{} is silent", self.name(*gone)))?;
+            self.print_line(
+                Column::Seen,
+                "host",
+                &format!("{} is silent", self.name(*gone)),
+            )?;
         }
         for back in seen.hosts.difference(&before.hosts) {
-            self.print_line(Column::Seen, "host", &format!("{} responds again", self.name(*back)))?;
+            self.print_line(
+                Column::Seen,
+                "host",
+                &format!("{} responds again", self.name(*back)),
+            )?;
         }
         for now in &seen.upstreams {
-            let known = before.upstreams.iter().find(|known| known.upstream == now.upstream);
+            let known = before
+                .upstreams
+                .iter()
+                .find(|known| known.upstream == now.upstream);
             let (name, detail) = (&now.upstream, &now.detail);
             match (known.is_none_or(|known| known.healthy), now.healthy) {
                 (true, false) => {
-                    self.print_line(Column::Seen, "instance", &format!("{name} fails its probes: {detail}"))?;
+                    self.print_line(
+                        Column::Seen,
+                        "instance",
+                        &format!("{name} fails its probes: {detail}"),
+                    )?;
                 }
                 (false, true) => {
-                    self.print_line(Column::Seen, "instance", &format!("{name} passes its probes again"))?;
+                    self.print_line(
+                        Column::Seen,
+                        "instance",
+                        &format!("{name} passes its probes again"),
+                    )?;
                 }
                 _ => {}
             }
@@ -121,16 +151,25 @@ impl ShadowReporter {
     }
 
     fn address(&self, ip: &FloatingIpName) -> String {
-        self.addresses.get(ip).map_or_else(|| ip.to_string(), |address| format!("{ip} ({address})"))
+        self.addresses
+            .get(ip)
+            .map_or_else(|| ip.to_string(), |address| format!("{ip} ({address})"))
     }
 
     /// Prints the start or end of an address's real outage.
-    pub(super) fn print_real_outage(&self, ip: &FloatingIpName, change: OutageEvent) -> Result<(), CliError> {
+    pub(super) fn print_real_outage(
+        &self,
+        ip: &FloatingIpName,
+        change: OutageEvent,
+    ) -> Result<(), CliError> {
         let address = self.address(ip);
         let text = match change {
             OutageEvent::Began => format!("{address} takes no connections"),
             OutageEvent::Over(away) => {
-                format!("{address} takes connections again, after {}", format_tenths(away))
+                format!(
+                    "{address} takes connections again, after {}",
+                    format_tenths(away)
+                )
             }
         };
         self.print_line(Column::Seen, "address", &text)
@@ -160,30 +199,54 @@ impl ShadowReporter {
     }
 
     /// Prints a notification that the cluster would send.
-    pub(super) fn print_prediction(&self, event: &ShadowEvent, state: &State) -> Result<(), CliError> {
+    pub(super) fn print_prediction(
+        &self,
+        event: &ShadowEvent,
+        state: &State,
+    ) -> Result<(), CliError> {
         let names = self.names.clone();
-        let name = |node| names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"));
+        let name = |node| {
+            names
+                .get(&node)
+                .cloned()
+                .unwrap_or_else(|| format!("node {node}"))
+        };
         let line = match event {
             ShadowEvent::Notice(notice @ Notice::Decided(decision)) => {
                 let evidence = decision.evidence.join("; ");
                 let notification = notification_text::of_notice(notice, &name);
-                notification
-                    .map(|notification| (notification.about, format!("{} ({evidence})", notification.title)))
+                notification.map(|notification| {
+                    (
+                        notification.about,
+                        format!("{} ({evidence})", notification.title),
+                    )
+                })
             }
             ShadowEvent::Notice(notice) => notification_text::of_notice(notice, &name)
                 .map(|notification| (notification.about, notification.title)),
-            ShadowEvent::Ended { ip, operation, outcome } => {
-                let ended = state.history.iter().rev().find(|known| known.id == *operation);
+            ShadowEvent::Ended {
+                ip,
+                operation,
+                outcome,
+            } => {
+                let ended = state
+                    .history
+                    .iter()
+                    .rev()
+                    .find(|known| known.id == *operation);
                 ended.and_then(|ended| match ended.kind {
-                    OperationKind::Placement => {
-                        Some(("placed".to_owned(), format!("{ip} would be at {}", name(ended.target))))
-                    }
+                    OperationKind::Placement => Some((
+                        "placed".to_owned(),
+                        format!("{ip} would be at {}", name(ended.target)),
+                    )),
                     _ => notification_text::ended(state, ended, *outcome)
                         .map(|notification| (notification.about, notification.title)),
                 })
             }
         };
-        line.map_or(Ok(()), |(about, text)| self.print_line(Column::Would, &about, &text))
+        line.map_or(Ok(()), |(about, text)| {
+            self.print_line(Column::Would, &about, &text)
+        })
     }
 
     /// Prints the comparison of real and predicted downtime.
@@ -213,9 +276,10 @@ impl ShadowReporter {
         }
         let mut table = output::table(&["ADDRESS", "", "AWAY", "LONGEST", "TOGETHER"]);
         for (ip, account) in accounts {
-            for (world, sum) in
-                [("today", account.today.sum()), ("with twinsite", account.shadow_cluster.sum())]
-            {
+            for (world, sum) in [
+                ("today", account.today.sum()),
+                ("with twinsite", account.shadow_cluster.sum()),
+            ] {
                 let times = format!("{} times", sum.count);
                 table.add_row([
                     ip.to_string(),

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::in_memory::{InMemoryCluster, Output, ProviderCalls, release};
 use twinsite_controller::{
-    ControllerEffect, Input, NodeReport, Notice, OutsideView, ReleaseSource, RenewalAnswer, StoreView,
-    UpstreamView, election_order,
+    ControllerEffect, Input, NodeReport, Notice, OutsideView, ReleaseSource, RenewalAnswer,
+    StoreView, UpstreamView, election_order,
 };
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{
-    BootTime, ClusterSpec, Event, FloatingIpName, NodeId, OperationId, Outcome, ProviderCallOutcome, State,
-    Token, WallTime,
+    BootTime, ClusterSpec, Event, FloatingIpName, NodeId, OperationId, Outcome,
+    ProviderCallOutcome, State, Token, WallTime,
 };
 
 /// Assumed time for a provider to reroute an address. OVH's moves take 20 to 90 s.
@@ -88,7 +88,12 @@ impl ShadowCluster {
     }
 
     /// Advances the simulation to `now` with the latest probe results.
-    pub(super) fn step(&mut self, now: BootTime, wall: WallTime, seen: &ProbeSnapshot) -> Vec<ShadowEvent> {
+    pub(super) fn step(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        seen: &ProbeSnapshot,
+    ) -> Vec<ShadowEvent> {
         self.hosts.clone_from(&seen.hosts);
         self.update_leadership(now, wall);
         if let Leadership::Of(_) = self.leadership {
@@ -104,28 +109,52 @@ impl ShadowCluster {
 
     /// Whether a majority of the voters is reachable.
     pub(super) fn reaches_quorum(&self) -> bool {
-        let voters =
-            self.cluster.state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
-        let (heard, all) = voters
-            .fold((0, 0), |(heard, all), node| (heard + usize::from(self.hosts.contains(&node.id)), all + 1));
+        let voters = self
+            .cluster
+            .state
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.nodes)
+            .filter(|node| node.kind.votes());
+        let (heard, all) = voters.fold((0, 0), |(heard, all), node| {
+            (heard + usize::from(self.hosts.contains(&node.id)), all + 1)
+        });
         heard > all / 2
     }
 
     /// Whether the address would serve clients.
     pub(super) fn answers(&self, now: BootTime, ip: &FloatingIpName) -> bool {
-        let Some(owner) = self.cluster.state.owner(ip).filter(|owner| !owner.revoked) else { return false };
-        let lease = self.cluster.state.spec.as_ref().map(|spec| spec.timing().lease).unwrap_or_default();
+        let Some(owner) = self.cluster.state.owner(ip).filter(|owner| !owner.revoked) else {
+            return false;
+        };
+        let lease = self
+            .cluster
+            .state
+            .spec
+            .as_ref()
+            .map(|spec| spec.timing().lease)
+            .unwrap_or_default();
         let granted = self.granted.get(ip);
-        let may = granted.is_some_and(|(token, at)| *token == owner.token && now.since(*at) < lease);
+        let may =
+            granted.is_some_and(|(token, at)| *token == owner.token && now.since(*at) < lease);
         may && self.hosts.contains(&owner.node) && self.arrives_at(ip, owner.node)
     }
 
     fn arrives_at(&self, ip: &FloatingIpName, node: NodeId) -> bool {
-        !self.is_routed(ip) || self.routes.get(ip).is_some_and(|route| route.to == Some(node))
+        !self.is_routed(ip)
+            || self
+                .routes
+                .get(ip)
+                .is_some_and(|route| route.to == Some(node))
     }
 
     fn is_routed(&self, ip: &FloatingIpName) -> bool {
-        let named = self.cluster.state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        let named = self
+            .cluster
+            .state
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.floating_ip(ip));
         named.is_some_and(|ip| ip.provider.needs_calls())
     }
 
@@ -140,10 +169,15 @@ impl ShadowCluster {
                 self.leadership = Leadership::Vacant { since: now };
             }
             Leadership::Vacant { since } => {
-                let election_timeout =
-                    self.cluster.state.spec.as_ref().map(|spec| spec.timing().election_max);
-                let elected =
-                    election_order(&self.cluster.state).into_iter().find(|node| self.hosts.contains(node));
+                let election_timeout = self
+                    .cluster
+                    .state
+                    .spec
+                    .as_ref()
+                    .map(|spec| spec.timing().election_max);
+                let elected = election_order(&self.cluster.state)
+                    .into_iter()
+                    .find(|node| self.hosts.contains(node));
                 if let Some(node) = elected
                     && quorum
                     && now.since(since) >= election_timeout.unwrap_or_default()
@@ -167,12 +201,20 @@ impl ShadowCluster {
         for output in self.cluster.execute(now, wall, effects) {
             match output {
                 Output::Commit(_, events) => {
-                    self.pending_events.extend(events.into_iter().filter_map(|event| match event {
-                        Event::OperationEnded { ip, operation, outcome } => {
-                            Some(ShadowEvent::Ended { ip, operation, outcome })
-                        }
-                        _ => None,
-                    }));
+                    self.pending_events.extend(events.into_iter().filter_map(
+                        |event| match event {
+                            Event::OperationEnded {
+                                ip,
+                                operation,
+                                outcome,
+                            } => Some(ShadowEvent::Ended {
+                                ip,
+                                operation,
+                                outcome,
+                            }),
+                            _ => None,
+                        },
+                    ));
                 }
                 Output::Effect(ControllerEffect::Notice(notice)) => {
                     self.pending_events.push(ShadowEvent::Notice(notice));
@@ -211,7 +253,9 @@ impl ShadowCluster {
     fn report(&mut self, now: BootTime, node: NodeId, seen: &ProbeSnapshot) -> NodeReport {
         let mut report = self.cluster.basic_report(node);
         report.peers_heard.clone_from(&seen.hosts);
-        let Some(spec) = self.cluster.state.spec.clone() else { return report };
+        let Some(spec) = self.cluster.state.spec.clone() else {
+            return report;
+        };
         if spec.sessions.store != SessionStoreKind::Embedded {
             report.store = StoreView::Reachable;
         }
@@ -231,10 +275,18 @@ impl ShadowCluster {
                 if let Some(to) = route.calls.make(node, entry, ProviderCallOutcome::Accepted) {
                     route.under_way = Some((to, now + ROUTING_TAKES));
                 }
-                route.calls.report(node, entry, route.to, route.under_way.is_some(), view);
+                route
+                    .calls
+                    .report(node, entry, route.to, route.under_way.is_some(), view);
             }
-            if owner.node != node && self.hosts.contains(&owner.node) && self.arrives_at(ip, owner.node) {
-                view.outside = Some(OutsideView::Answered { node: owner.node, token: owner.token });
+            if owner.node != node
+                && self.hosts.contains(&owner.node)
+                && self.arrives_at(ip, owner.node)
+            {
+                view.outside = Some(OutsideView::Answered {
+                    node: owner.node,
+                    token: owner.token,
+                });
             }
         }
         report
@@ -256,7 +308,8 @@ mod tests {
 
     impl ShadowFixture {
         fn new(change: impl FnOnce(&mut ClusterSpec)) -> Self {
-            let mut spec = from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
+            let mut spec =
+                from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap();
             change(&mut spec);
             let well = |upstream: &twinsite_model::spec::UpstreamSpec| UpstreamView {
                 age: Duration::ZERO,
@@ -271,7 +324,11 @@ mod tests {
             };
             let now = Duration::from_secs(1_000);
             let shadow_cluster = ShadowCluster::new(spec, BootTime(now), wall(now));
-            let mut watch = Self { shadow_cluster, seen, now };
+            let mut watch = Self {
+                shadow_cluster,
+                seen,
+                now,
+            };
             watch.until(Duration::from_mins(2), ShadowFixture::answers);
             watch
         }
@@ -283,17 +340,23 @@ mod tests {
             while !holds(self) {
                 assert!(self.now < began + timeout, "in vain");
                 self.now += Duration::from_millis(50);
-                self.shadow_cluster.step(BootTime(self.now), wall(self.now), &self.seen);
+                self.shadow_cluster
+                    .step(BootTime(self.now), wall(self.now), &self.seen);
             }
             self.now.saturating_sub(began)
         }
 
         fn answers(&self) -> bool {
-            self.shadow_cluster.answers(BootTime(self.now), &"public".parse().unwrap())
+            self.shadow_cluster
+                .answers(BootTime(self.now), &"public".parse().unwrap())
         }
 
         fn owner(&self) -> NodeId {
-            self.shadow_cluster.state().owner(&"public".parse().unwrap()).unwrap().node
+            self.shadow_cluster
+                .state()
+                .owner(&"public".parse().unwrap())
+                .unwrap()
+                .node
         }
     }
 
@@ -304,12 +367,22 @@ mod tests {
     #[test]
     fn a_lost_site_fails_over_after_one_lease() {
         let mut watch = ShadowFixture::new(|_| {});
-        assert!(GRA.contains(&watch.owner()), "the preferred site has it first");
+        assert!(
+            GRA.contains(&watch.owner()),
+            "the preferred site has it first"
+        );
         watch.seen.hosts.retain(|node| !GRA.contains(node));
         watch.until(Duration::from_secs(1), |watch| !watch.answers());
         let away = watch.until(Duration::from_secs(20), ShadowFixture::answers);
         assert!(!GRA.contains(&watch.owner()));
-        let wait = watch.shadow_cluster.state().spec.as_ref().unwrap().timing().wait();
+        let wait = watch
+            .shadow_cluster
+            .state()
+            .spec
+            .as_ref()
+            .unwrap()
+            .timing()
+            .wait();
         assert!(away <= wait + Duration::from_secs(1), "{away:?}");
     }
 
@@ -319,7 +392,9 @@ mod tests {
         for upstream in &mut watch.seen.upstreams {
             upstream.healthy = !upstream.upstream.as_str().starts_with("gra");
         }
-        watch.until(Duration::from_mins(1), |watch| !GRA.contains(&watch.owner()) && watch.answers());
+        watch.until(Duration::from_mins(1), |watch| {
+            !GRA.contains(&watch.owner()) && watch.answers()
+        });
     }
 
     #[test]

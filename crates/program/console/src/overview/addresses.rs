@@ -44,18 +44,26 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
         is_fixed: ip.fixed,
         has_able_standby: view.has_able_standby(ip),
         availability: ip.availability.as_ref().map(v1::Availability::text),
-        moving: ip.operation.as_ref().map(|operation| operation.target_name.clone()),
+        moving: ip
+            .operation
+            .as_ref()
+            .map(|operation| operation.target_name.clone()),
     };
     view.state.floating_ips.iter().map(summary).collect()
 }
 
 fn owner(view: &ClusterView<'_>, ip: &v1::FloatingIpState, now_ms: u64) -> Fact {
-    let Some(owner) = &ip.owner else { return Severity::Critical.of("No owner") };
+    let Some(owner) = &ip.owner else {
+        return Severity::Critical.of("No owner");
+    };
     let place = format!("{} at {}", owner.node_name, owner.site);
     if !view.is_up(owner.node) {
         Severity::Critical.of(format!("{place}, which does not respond"))
     } else if view.newest.has_quorum {
-        Severity::Good.of(format!("{place}, for {}", duration(now_ms.saturating_sub(owner.since_ms))))
+        Severity::Good.of(format!(
+            "{place}, for {}",
+            duration(now_ms.saturating_sub(owner.since_ms))
+        ))
     } else {
         Severity::Unknown.of(format!("{place}, when there last was a quorum"))
     }
@@ -66,7 +74,11 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
         return Severity::Warning.of(format!("Closed: {}", closure.why));
     }
     if view.leader.is_none() {
-        return if view.problems().iter().any(|problem| problem.unserved.contains(&ip.name)) {
+        return if view
+            .problems()
+            .iter()
+            .any(|problem| problem.unserved.contains(&ip.name))
+        {
             Severity::Critical.of("No: there is no quorum")
         } else {
             Severity::Unknown.of("Unknown without the leader")
@@ -75,17 +87,26 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
     let truth = view.truth(&ip.name);
     let probes = truth.map_or(&[][..], |truth| &truth.outside);
     let owner = ip.owner.as_ref().map(|owner| owner.node);
-    if let Some(unable) =
-        truth.and_then(|truth| truth.unable.iter().find(|unable| Some(unable.node) == owner))
-    {
+    if let Some(unable) = truth.and_then(|truth| {
+        truth
+            .unable
+            .iter()
+            .find(|unable| Some(unable.node) == owner)
+    }) {
         let line = format!("No: {}", unable.why);
         return Severity::Critical.of(view.without_known_reason(&line));
     }
     if truth.is_some_and(|truth| truth.lacks_certificate) {
         return Severity::Critical.of("Not by HTTPS: there is no certificate");
     }
-    let reached = probes.iter().filter(|probe| probe.node.is_some() && probe.node == owner).count();
-    let Some(miss) = probes.iter().find(|probe| probe.node.is_none() || probe.node != owner) else {
+    let reached = probes
+        .iter()
+        .filter(|probe| probe.node.is_some() && probe.node == owner)
+        .count();
+    let Some(miss) = probes
+        .iter()
+        .find(|probe| probe.node.is_none() || probe.node != owner)
+    else {
         return match (reached, owner) {
             (_, None) => Severity::Critical.of("No: the address has no owner"),
             (0, _) => Severity::Unknown.of("No node has probed it yet"),
@@ -110,7 +131,9 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
 
 fn failover(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
     if let Some(site) = view.shared_site(ip) {
-        return Severity::Warning.of(format!("Both entrances are at {site}, so its loss takes both"));
+        return Severity::Warning.of(format!(
+            "Both entrances are at {site}, so its loss takes both"
+        ));
     }
     if ip.fixed {
         return Severity::Good.of(format!("It never moves; its clients can take {}", ip.joins));

@@ -50,8 +50,10 @@ fn problem(severity: Severity, title: String, consequence: &str, remedy: &str) -
 }
 
 pub(super) fn unreachable(observations: &Observations) -> Problem {
-    let errors =
-        observations.nodes.iter().filter_map(|(at, view)| Some(format!("{at} ({})", view.as_ref().err()?)));
+    let errors = observations
+        .nodes
+        .iter()
+        .filter_map(|(at, view)| Some(format!("{at} ({})", view.as_ref().err()?)));
     problem(
         Severity::Critical,
         format!("No response from {}", list(errors.collect())),
@@ -82,17 +84,30 @@ fn of_cluster(known: &v1::Problem) -> Problem {
         ip: (!known.floating_ip.is_empty()).then(|| known.floating_ip.clone()),
         action,
         spec_revision: (action == Some(Repair::Rollback)).then_some(known.spec_revision),
-        ..problem(known.severity().into(), known.title.clone(), &known.effect, &known.remedy)
+        ..problem(
+            known.severity().into(),
+            known.title.clone(),
+            &known.effect,
+            &known.remedy,
+        )
     }
 }
 
 /// Derives the problems from the state, for an older leader, and for the time in which no leader responds.
 fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
     let state = view.state;
-    let alarms = view.leader_health().map_or(&[][..], |health| &health.alarms);
+    let alarms = view
+        .leader_health()
+        .map_or(&[][..], |health| &health.alarms);
     let mut found: Vec<_> = alarms.iter().map(|alarm| of_alarm(alarm, state)).collect();
-    let missing =
-        list(state.nodes.iter().filter(|it| !view.is_up(it.id)).map(|it| it.name.clone()).collect());
+    let missing = list(
+        state
+            .nodes
+            .iter()
+            .filter(|it| !view.is_up(it.id))
+            .map(|it| it.name.clone())
+            .collect(),
+    );
     if !view.newest.has_quorum {
         let title = if missing.is_empty() {
             "The nodes do not reach each other".to_owned()
@@ -122,12 +137,23 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
         .filter(|upstream| upstream.verdict() == v1::Verdict::Unhealthy && !upstream.not_primary);
     let unhealthy = list(unhealthy.map(|upstream| upstream.name.clone()).collect());
     if !unhealthy.is_empty() {
-        let (title, remedy) =
-            (format!("Unhealthy: {unhealthy}"), "`twinsite upstream list` shows the evidence.");
-        found.push(problem(Severity::Warning, title, "An unhealthy upstream gets no new clients.", remedy));
+        let (title, remedy) = (
+            format!("Unhealthy: {unhealthy}"),
+            "`twinsite upstream list` shows the evidence.",
+        );
+        found.push(problem(
+            Severity::Warning,
+            title,
+            "An unhealthy upstream gets no new clients.",
+            remedy,
+        ));
     }
     if let Some(pause) = &state.pause {
-        let reason = if pause.reason.is_empty() { String::new() } else { format!(": {}", pause.reason) };
+        let reason = if pause.reason.is_empty() {
+            String::new()
+        } else {
+            format!(": {}", pause.reason)
+        };
         let rest = duration(pause.until_ms.saturating_sub(now_ms));
         let title = format!("Paused for another {rest} by {}{reason}", pause.by);
         let paused = problem(
@@ -136,10 +162,14 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
             "A failed owner is not replaced.",
             "`twinsite resume` ends the pause.",
         );
-        found.push(Problem { action: Some(Repair::Resume), ..paused });
+        found.push(Problem {
+            action: Some(Repair::Resume),
+            ..paused
+        });
     }
-    let (critical, others): (Vec<_>, Vec<_>) =
-        found.into_iter().partition(|it| it.severity == Severity::Critical);
+    let (critical, others): (Vec<_>, Vec<_>) = found
+        .into_iter()
+        .partition(|it| it.severity == Severity::Critical);
     [critical, others].concat()
 }
 
@@ -151,11 +181,24 @@ fn of_alarm(alarm: &v1::Alarm, state: &v1::State) -> Problem {
         "not-served" => Some(Repair::Failover),
         _ => None,
     };
-    Problem { action, ..problem(severity, alarm.title.clone(), &alarm.consequence, &alarm.remedy) }
+    Problem {
+        action,
+        ..problem(
+            severity,
+            alarm.title.clone(),
+            &alarm.consequence,
+            &alarm.remedy,
+        )
+    }
 }
 
 fn list(mut names: Vec<String>) -> String {
     let more = names.len().saturating_sub(NAMES_MAX);
     names.truncate(NAMES_MAX);
-    names.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+    names.join(", ")
+        + &if more > 0 {
+            format!(" and {more} more")
+        } else {
+            String::new()
+        }
 }

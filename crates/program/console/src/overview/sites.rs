@@ -64,19 +64,37 @@ pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
     }
     let site = |name: &str| {
         let nodes = view.state.nodes.iter().filter(|node| node.site == name);
-        let upstreams = view.state.upstreams.iter().filter(|upstream| upstream.site == name);
+        let upstreams = view
+            .state
+            .upstreams
+            .iter()
+            .filter(|upstream| upstream.site == name);
         let upstream_count = upstreams.clone().count();
         // A short list keeps its order, so that no row jumps.
-        let is_first =
-            |it: &&v1::UpstreamState| upstream_count <= UPSTREAMS_MAX || it.verdict() != v1::Verdict::Healthy;
-        let listed = upstreams.clone().filter(is_first).chain(upstreams.filter(|it| !is_first(it)));
+        let is_first = |it: &&v1::UpstreamState| {
+            upstream_count <= UPSTREAMS_MAX || it.verdict() != v1::Verdict::Healthy
+        };
+        let listed = upstreams
+            .clone()
+            .filter(is_first)
+            .chain(upstreams.filter(|it| !is_first(it)));
         let summary = |it: &v1::UpstreamState| {
-            upstream(it, view.leader.map(|_| connections.get(it.name.as_str()).copied().unwrap_or(0)))
+            upstream(
+                it,
+                view.leader
+                    .map(|_| connections.get(it.name.as_str()).copied().unwrap_or(0)),
+            )
         };
         Site {
             name: name.to_owned(),
             nodes: nodes
-                .map(|it| node(view, it, counts.iter().copied().find(|count| count.node == it.id)))
+                .map(|it| {
+                    node(
+                        view,
+                        it,
+                        counts.iter().copied().find(|count| count.node == it.id),
+                    )
+                })
                 .collect(),
             upstreams: listed.take(UPSTREAMS_MAX).map(summary).collect(),
             upstream_count,
@@ -87,22 +105,40 @@ pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
 
 fn site_names(state: &v1::State) -> Vec<&str> {
     let mut names = Vec::new();
-    for name in state.nodes.iter().map(|node| &node.site).chain(state.upstreams.iter().map(|it| &it.site)) {
+    for name in state
+        .nodes
+        .iter()
+        .map(|node| &node.site)
+        .chain(state.upstreams.iter().map(|it| &it.site))
+    {
         if !names.contains(&name.as_str()) {
             names.push(name);
         }
     }
     // A replaced node comes last among the nodes, and must not move its site.
     names.sort_by_key(|name| {
-        (state.nodes.iter().any(|node| node.site == *name && node.kind == "witness"), *name)
+        (
+            state
+                .nodes
+                .iter()
+                .any(|node| node.site == *name && node.kind == "witness"),
+            *name,
+        )
     });
     names
 }
 
-fn node(view: &ClusterView<'_>, node: &v1::NodeState, counts: Option<&v1::NodeConnections>) -> NodeSummary {
+fn node(
+    view: &ClusterView<'_>,
+    node: &v1::NodeState,
+    counts: Option<&v1::NodeConnections>,
+) -> NodeSummary {
     let status = if !view.is_up(node.id) {
         Severity::Critical.of("down")
-    } else if view.leader_health().is_some_and(|health| health.node == node.id) {
+    } else if view
+        .leader_health()
+        .is_some_and(|health| health.node == node.id)
+    {
         Severity::Good.of("leader")
     } else {
         Severity::Good.of("up")
@@ -112,7 +148,9 @@ fn node(view: &ClusterView<'_>, node: &v1::NodeState, counts: Option<&v1::NodeCo
         name: node.name.clone(),
         kind: node.kind.clone(),
         status,
-        rooms: counts.filter(|_| !view.state.without_media).map(|counts| counts.rooms),
+        rooms: counts
+            .filter(|_| !view.state.without_media)
+            .map(|counts| counts.rooms),
         connections: counts.map(|counts| counts.upstreams.iter().map(|it| it.connections).sum()),
         carrying: view.carried(node.id).map(twinsite_api::view::carrying),
     }
@@ -125,97 +163,158 @@ fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamS
         v1::Verdict::Unhealthy if upstream.not_primary => Severity::Good.of("not primary"),
         v1::Verdict::Unhealthy => {
             let evidence = upstream.evidence.iter().find(|line| line.contains(": bad"));
-            Severity::Critical
-                .of(evidence.map_or_else(|| "unhealthy".to_owned(), |line| format!("unhealthy; {line}")))
+            Severity::Critical.of(evidence.map_or_else(
+                || "unhealthy".to_owned(),
+                |line| format!("unhealthy; {line}"),
+            ))
         }
         v1::Verdict::Unknown | v1::Verdict::Unspecified => Severity::Unknown.of("unknown"),
     };
     let (name, revision) = (upstream.name.clone(), upstream.revision);
-    UpstreamSummary { name, revision, status, is_draining: upstream.drain.is_some(), connections }
+    UpstreamSummary {
+        name,
+        revision,
+        status,
+        is_draining: upstream.drain.is_some(),
+        connections,
+    }
 }
 
 pub(super) fn links(view: &ClusterView<'_>) -> Vec<SiteLink> {
     let nodes = &view.state.nodes;
-    let site_of = |node: u64| nodes.iter().find(|it| it.id == node).map(|it| it.site.as_str());
+    let site_of = |node: u64| {
+        nodes
+            .iter()
+            .find(|it| it.id == node)
+            .map(|it| it.site.as_str())
+    };
     let mut names = site_names(view.state);
     names.retain(|name| nodes.iter().any(|node| node.site == *name));
     let link = |one: &str, other: &str| {
-        let ends = view.healths.iter().filter_map(|health| match site_of(health.node)? {
-            site if site == one => Some((health, other)),
-            site => (site == other).then_some((health, one)),
+        let ends = view
+            .healths
+            .iter()
+            .filter_map(|health| match site_of(health.node)? {
+                site if site == one => Some((health, other)),
+                site => (site == other).then_some((health, one)),
+            });
+        let crossing = ends.clone().flat_map(|(health, far)| {
+            health
+                .links
+                .iter()
+                .filter(move |it| site_of(it.node) == Some(far))
         });
-        let crossing = ends
+        let is_heard = ends
             .clone()
-            .flat_map(|(health, far)| health.links.iter().filter(move |it| site_of(it.node) == Some(far)));
-        let is_heard =
-            ends.clone().any(|(health, far)| health.hears.iter().any(|node| site_of(*node) == Some(far)));
+            .any(|(health, far)| health.hears.iter().any(|node| site_of(*node) == Some(far)));
         let status = match crossing.map(|link| link.round_trip_us).min() {
-            Some(micros) => Severity::Good.of(format!("{}.{} ms", micros / 1_000, micros % 1_000 / 100)),
+            Some(micros) => {
+                Severity::Good.of(format!("{}.{} ms", micros / 1_000, micros % 1_000 / 100))
+            }
             None if is_heard => Severity::Good.of("up"),
             None if ends.count() > 0 => Severity::Critical.of("down"),
             None => Severity::Unknown.of("unknown"),
         };
-        SiteLink { sites: [one.to_owned(), other.to_owned()], status }
+        SiteLink {
+            sites: [one.to_owned(), other.to_owned()],
+            status,
+        }
     };
-    let pairs =
-        names.iter().enumerate().flat_map(|(at, one)| names[at + 1..].iter().map(move |other| (one, other)));
+    let pairs = names
+        .iter()
+        .enumerate()
+        .flat_map(|(at, one)| names[at + 1..].iter().map(move |other| (one, other)));
     pairs.map(|(one, other)| link(one, other)).collect()
 }
 
 pub(super) fn redis(view: &ClusterView<'_>) -> Vec<Fact> {
-    let Some(redis) = &view.state.redis else { return Vec::new() };
+    let Some(redis) = &view.state.redis else {
+        return Vec::new();
+    };
     let mut facts = vec![match (&redis.changing, &redis.primary) {
         (Some(why), _) => Severity::Warning.of(format!("The primary is changing: {why}")),
         (None, None) => Severity::Critical.of("No primary"),
         (None, Some(it)) if it.paired => {
             Severity::Good.of(format!("Primary beside {}, with a replica", it.node_name))
         }
-        (None, Some(it)) => {
-            Severity::Warning.of(format!("Primary beside {}, without a replica", it.node_name))
-        }
+        (None, Some(it)) => Severity::Warning.of(format!(
+            "Primary beside {}, without a replica",
+            it.node_name
+        )),
     }];
-    let Some(health) = view.leader_health() else { return facts };
-    facts.extend(health.redis.iter().filter(|server| !server.primary).map(
-        |server| match server.behind_bytes {
-            Some(bytes) if server.linked => Severity::Good.of(format!(
-                "Replica beside {}, {} behind",
-                server.node_name,
-                counted(bytes, "byte")
-            )),
-            _ => Severity::Warning.of(format!("Replica beside {}, not in sync", server.node_name)),
-        },
-    ));
-    facts.extend(health.redis_problems.iter().map(|problem| Severity::Warning.of(problem)));
+    let Some(health) = view.leader_health() else {
+        return facts;
+    };
+    facts.extend(
+        health
+            .redis
+            .iter()
+            .filter(|server| !server.primary)
+            .map(|server| match server.behind_bytes {
+                Some(bytes) if server.linked => Severity::Good.of(format!(
+                    "Replica beside {}, {} behind",
+                    server.node_name,
+                    counted(bytes, "byte")
+                )),
+                _ => Severity::Warning
+                    .of(format!("Replica beside {}, not in sync", server.node_name)),
+            }),
+    );
+    facts.extend(
+        health
+            .redis_problems
+            .iter()
+            .map(|problem| Severity::Warning.of(problem)),
+    );
     facts
 }
 
 pub(super) fn certificates(observations: &Observations, now_ms: u64) -> Vec<Fact> {
-    let expiry = |subject: String, ends_ms: u64, is_renewed: bool| match ends_ms.checked_sub(now_ms) {
-        None => Severity::Critical.of(format!("{subject}: expired {} ago", duration(now_ms - ends_ms))),
+    let expiry = |subject: String, ends_ms: u64, is_renewed: bool| match ends_ms.checked_sub(now_ms)
+    {
+        None => Severity::Critical.of(format!(
+            "{subject}: expired {} ago",
+            duration(now_ms - ends_ms)
+        )),
         Some(rest) => {
-            let severity =
-                if is_renewed || rest > EXPIRY_WARNING_MS { Severity::Good } else { Severity::Warning };
+            let severity = if is_renewed || rest > EXPIRY_WARNING_MS {
+                Severity::Good
+            } else {
+                Severity::Warning
+            };
             severity.of(format!("{subject}: expires in {}", duration(rest)))
         }
     };
     let servers = observations.server_certificates.iter().map(|it| {
         let subject = format!(
             "HTTPS for {}",
-            if it.hosts.is_empty() { it.source.clone() } else { it.hosts.join(", ") }
+            if it.hosts.is_empty() {
+                it.source.clone()
+            } else {
+                it.hosts.join(", ")
+            }
         );
         match it.expires_ms {
             Some(ends_ms) if it.failures > 0 => {
                 let Fact { severity, text } = expiry(subject, ends_ms, false);
-                severity.max(Severity::Warning).of(format!("{text}; its renewal failed: {}", it.error))
+                severity
+                    .max(Severity::Warning)
+                    .of(format!("{text}; its renewal failed: {}", it.error))
             }
             Some(ends_ms) => expiry(subject, ends_ms, it.next_order_ms.is_some()),
             None => Severity::Warning.of(format!("{subject}: {}", it.status)),
         }
     });
-    let first = observations.node_certificates.iter().min_by_key(|it| it.ends_ms);
+    let first = observations
+        .node_certificates
+        .iter()
+        .min_by_key(|it| it.ends_ms);
     let cluster = first.into_iter().flat_map(|it| {
         let node = expiry(format!("Nodes, first {}", it.node_name), it.ends_ms, false);
-        [node, expiry("Cluster authority".to_owned(), it.authority_ends_ms, false)]
+        [
+            node,
+            expiry("Cluster authority".to_owned(), it.authority_ends_ms, false),
+        ]
     });
     servers.chain(cluster).collect()
 }

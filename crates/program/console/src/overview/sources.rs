@@ -48,7 +48,10 @@ pub(crate) struct Fact {
 
 impl Severity {
     pub(super) fn of(self, text: impl Into<String>) -> Fact {
-        Fact { severity: self, text: text.into() }
+        Fact {
+            severity: self,
+            text: text.into(),
+        }
     }
 }
 
@@ -66,8 +69,10 @@ impl From<v1::Severity> for Severity {
 /// Describes the quorum, and the failures that it tolerates.
 pub(super) fn quorum(view: &ClusterView<'_>) -> Fact {
     if !view.newest.has_quorum {
-        let age =
-            view.newest.quorum_age_ms.map_or_else(|| "of unknown age".to_owned(), |it| duration(it) + " old");
+        let age = view
+            .newest
+            .quorum_age_ms
+            .map_or_else(|| "of unknown age".to_owned(), |it| duration(it) + " old");
         return Severity::Critical.of(format!("No quorum: this view is {age}"));
     }
     let Some(health) = view.leader_health() else {
@@ -77,7 +82,10 @@ pub(super) fn quorum(view: &ClusterView<'_>) -> Fact {
     match health.tolerated_failures {
         None => Severity::Good.of(format!("{leader} leads")),
         Some(0) => Severity::Warning.of(format!("{leader} leads; no further node may fail")),
-        Some(count) => Severity::Good.of(format!("{leader} leads; {} may fail", counted(count, "more node"))),
+        Some(count) => Severity::Good.of(format!(
+            "{leader} leads; {} may fail",
+            counted(count, "more node")
+        )),
     }
 }
 

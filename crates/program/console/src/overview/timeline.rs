@@ -53,18 +53,37 @@ pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry>
     let state = view.state;
     // This host's clock may be behind the leader's.
     let now_ms = now_ms.max(state.wall_ms);
-    let running = state.floating_ips.iter().filter_map(|ip| ip.operation.as_ref());
-    let moves = running.chain(state.history.iter().rev().take(ENTRIES_MAX)).map(|it| of_move(it, now_ms));
-    let switches =
-        state.redis.iter().flat_map(|redis| redis.moves.iter().rev().take(ENTRIES_MAX)).map(of_switch);
+    let running = state
+        .floating_ips
+        .iter()
+        .filter_map(|ip| ip.operation.as_ref());
+    let moves = running
+        .chain(state.history.iter().rev().take(ENTRIES_MAX))
+        .map(|it| of_move(it, now_ms));
+    let switches = state
+        .redis
+        .iter()
+        .flat_map(|redis| redis.moves.iter().rev().take(ENTRIES_MAX))
+        .map(of_switch);
     // A move shows its own outage.
     let has_move = |outage: &v1::Outage| {
-        let all = state.floating_ips.iter().filter_map(|ip| ip.operation.as_ref()).chain(&state.history);
-        all.filter(|it| it.floating_ip == outage.floating_ip).filter_map(|it| it.steps.first()).any(|step| {
-            (outage.began_ms..=outage.began_ms + outage.length_ms(now_ms)).contains(&step.started_ms)
-        })
+        let all = state
+            .floating_ips
+            .iter()
+            .filter_map(|ip| ip.operation.as_ref())
+            .chain(&state.history);
+        all.filter(|it| it.floating_ip == outage.floating_ip)
+            .filter_map(|it| it.steps.first())
+            .any(|step| {
+                (outage.began_ms..=outage.began_ms + outage.length_ms(now_ms))
+                    .contains(&step.started_ms)
+            })
     };
-    let outages = state.outages.iter().filter(|it| !has_move(it)).map(|it| of_outage(it, now_ms));
+    let outages = state
+        .outages
+        .iter()
+        .filter(|it| !has_move(it))
+        .map(|it| of_outage(it, now_ms));
     let mut entries: Vec<_> = moves.chain(switches).chain(outages).collect();
     entries.sort_unstable_by_key(|entry| Reverse((entry.is_running, entry.began_ms)));
     entries.truncate(ENTRIES_MAX);
@@ -72,10 +91,15 @@ pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry>
 }
 
 fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
-    let began_ms =
-        operation.steps.first().map_or(0, |step| step.started_ms.saturating_sub(operation.detection_ms));
+    let began_ms = operation.steps.first().map_or(0, |step| {
+        step.started_ms.saturating_sub(operation.detection_ms)
+    });
     let is_running = operation.ended_ms == 0;
-    let ended_ms = if is_running { now_ms } else { operation.ended_ms };
+    let ended_ms = if is_running {
+        now_ms
+    } else {
+        operation.ended_ms
+    };
     let detection = (operation.detection_ms > 0).then(|| Phase {
         name: "detect",
         offset_ms: 0,
@@ -85,8 +109,12 @@ fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
     let steps = operation.steps.iter().map(|step| Phase {
         name: convert::step(step.step()).map_or("step", Step::as_str),
         offset_ms: step.started_ms.saturating_sub(began_ms),
-        duration_ms: if step.finished_ms == 0 { ended_ms } else { step.finished_ms }
-            .saturating_sub(step.started_ms),
+        duration_ms: if step.finished_ms == 0 {
+            ended_ms
+        } else {
+            step.finished_ms
+        }
+        .saturating_sub(step.started_ms),
         detail: step.detail.clone(),
     });
     let phases: Vec<_> = detection.into_iter().chain(steps).collect();
@@ -124,13 +152,22 @@ fn of_outage(outage: &v1::Outage, now_ms: u64) -> TimelineEntry {
     TimelineEntry {
         title: format!("{}: outage", outage.floating_ip),
         evidence: vec![outage.cause.clone()],
-        outcome: if is_running { Severity::Critical.of("still down") } else { Severity::Good.of("over") },
+        outcome: if is_running {
+            Severity::Critical.of("still down")
+        } else {
+            Severity::Good.of("over")
+        },
         began_ms: outage.began_ms,
         duration_ms,
         is_running,
         outage_ms: (!is_running).then_some(duration_ms),
         is_outage_lower_bound: outage.at_least,
-        phases: vec![Phase { name: "down", offset_ms: 0, duration_ms, detail: outage.cause.clone() }],
+        phases: vec![Phase {
+            name: "down",
+            offset_ms: 0,
+            duration_ms,
+            detail: outage.cause.clone(),
+        }],
     }
 }
 
@@ -144,8 +181,10 @@ fn movement(kind: &str, from: &str, to: &str) -> String {
 
 fn of_switch(switch: &v1::RedisMove) -> TimelineEntry {
     let duration_ms = switch.ended_ms.saturating_sub(switch.began_ms);
-    let loss =
-        switch.loss.as_ref().map(|loss| format!("the new primary may lack {}", convert::redis_loss(loss)));
+    let loss = switch
+        .loss
+        .as_ref()
+        .map(|loss| format!("the new primary may lack {}", convert::redis_loss(loss)));
     TimelineEntry {
         title: format!("Redis: {}", movement("switch", &switch.from, &switch.to)),
         outcome: if loss.is_some() {
@@ -153,13 +192,21 @@ fn of_switch(switch: &v1::RedisMove) -> TimelineEntry {
         } else {
             Severity::Good.of("no loss")
         },
-        evidence: [format!("{}, by {}", switch.why, switch.by)].into_iter().chain(loss).collect(),
+        evidence: [format!("{}, by {}", switch.why, switch.by)]
+            .into_iter()
+            .chain(loss)
+            .collect(),
         began_ms: switch.began_ms,
         duration_ms,
         is_running: false,
         is_outage_lower_bound: false,
         outage_ms: None,
-        phases: vec![Phase { name: Step::Move.as_str(), offset_ms: 0, duration_ms, detail: String::new() }],
+        phases: vec![Phase {
+            name: Step::Move.as_str(),
+            offset_ms: 0,
+            duration_ms,
+            detail: String::new(),
+        }],
     }
 }
 
@@ -176,5 +223,10 @@ pub(super) fn drills(state: &v1::State) -> Vec<DrillSummary> {
             Err(_) => Severity::Warning.of("running"),
         },
     };
-    state.drill.iter().chain(&state.last_drill).map(summary).collect()
+    state
+        .drill
+        .iter()
+        .chain(&state.last_drill)
+        .map(summary)
+        .collect()
 }

@@ -15,8 +15,14 @@ const OVH_ENDPOINT: &str = "https://eu.api.ovh.com/1.0";
 const OVH_TOKENS: &str = "https://www.ovh.com/auth/oauth2/token";
 /// The token endpoints of OVH's other regions, by the beginning of the API's URL.
 const OVH_REGIONAL_TOKENS: [(&str, &str); 2] = [
-    ("https://ca.api.ovh.com/", "https://ca.ovh.com/auth/oauth2/token"),
-    ("https://api.us.ovhcloud.com/", "https://us.ovhcloud.com/auth/oauth2/token"),
+    (
+        "https://ca.api.ovh.com/",
+        "https://ca.ovh.com/auth/oauth2/token",
+    ),
+    (
+        "https://api.us.ovhcloud.com/",
+        "https://us.ovhcloud.com/auth/oauth2/token",
+    ),
 ];
 const HETZNER_ENDPOINT: &str = "https://robot-ws.your-server.de";
 
@@ -104,7 +110,9 @@ fn ovh_endpoint() -> ProviderEndpoint {
 }
 
 fn ovh_tokens(endpoint: &ProviderEndpoint) -> ProviderEndpoint {
-    let regional = OVH_REGIONAL_TOKENS.iter().find(|(api, _)| endpoint.to_string().starts_with(api));
+    let regional = OVH_REGIONAL_TOKENS
+        .iter()
+        .find(|(api, _)| endpoint.to_string().starts_with(api));
     constant(regional.map_or(OVH_TOKENS, |(_, tokens)| tokens))
 }
 
@@ -121,8 +129,11 @@ impl ProvidersConfig {
     pub(super) fn absolutize(&mut self, base: &Path, credentials: Option<&Path>) {
         let secret = |path: &mut PathBuf| *path = secret(path, base, credentials);
         if let Some(ovh) = &mut self.ovh {
-            let files =
-                [&mut ovh.application_secret_file, &mut ovh.consumer_key_file, &mut ovh.client_secret_file];
+            let files = [
+                &mut ovh.application_secret_file,
+                &mut ovh.consumer_key_file,
+                &mut ovh.client_secret_file,
+            ];
             files.into_iter().flatten().for_each(secret);
             ovh.ca_file.iter_mut().for_each(secret);
         }
@@ -141,9 +152,14 @@ impl ProvidersConfig {
     ///
     /// A message with the remedy, if keys are missing or both login methods are mixed.
     pub fn ovh(&self) -> Result<Option<OvhClientConfig>, String> {
-        let Some(section) = self.ovh.clone() else { return Ok(None) };
-        let application =
-            (section.application_key, section.application_secret_file, section.consumer_key_file);
+        let Some(section) = self.ovh.clone() else {
+            return Ok(None);
+        };
+        let application = (
+            section.application_key,
+            section.application_secret_file,
+            section.consumer_key_file,
+        );
         let login = match (application, (section.client_id, section.client_secret_file)) {
             ((Some(key), Some(secret), Some(consumer)), (None, None)) => OvhLogin::Application {
                 key,
@@ -153,7 +169,9 @@ impl ProvidersConfig {
             ((None, None, None), (Some(id), Some(secret))) => OvhLogin::ServiceAccount {
                 id,
                 secret: SecretFile::in_file(secret),
-                tokens: section.token_endpoint.unwrap_or_else(|| ovh_tokens(&section.endpoint)),
+                tokens: section
+                    .token_endpoint
+                    .unwrap_or_else(|| ovh_tokens(&section.endpoint)),
             },
             _ => {
                 return Err("write `application_key`, `application_secret_file` and `consumer_key_file`, or `client_id` \
@@ -161,7 +179,11 @@ impl ProvidersConfig {
                     .to_owned());
             }
         };
-        Ok(Some(OvhClientConfig { endpoint: section.endpoint, authorities: section.ca_file, login }))
+        Ok(Some(OvhClientConfig {
+            endpoint: section.endpoint,
+            authorities: section.ca_file,
+            login,
+        }))
     }
 
     /// Returns the Hetzner Robot client configuration, if present.
@@ -191,7 +213,10 @@ impl ExecSection {
         ExecConfig {
             program: self.program.clone(),
             arguments: self.arguments.clone(),
-            timeout: self.timeout.0.clamp(Duration::from_millis(100), Duration::from_mins(10)),
+            timeout: self
+                .timeout
+                .0
+                .clamp(Duration::from_millis(100), Duration::from_mins(10)),
         }
     }
 }
@@ -206,22 +231,32 @@ mod tests {
 
     #[test]
     fn ovh_is_called_by_an_application_or_a_service_account() {
-        let application =
-            "[ovh]\napplication_key = \"AK\"\napplication_secret_file = \"as\"\nconsumer_key_file = \"ck\"\n";
+        let application = "[ovh]\napplication_key = \"AK\"\napplication_secret_file = \"as\"\nconsumer_key_file = \"ck\"\n";
         let mut config = read(application);
         config.absolutize(Path::new("/etc/twinsite"), None);
         let ovh = config.ovh().unwrap().unwrap();
         assert_eq!(ovh.endpoint.to_string(), "https://eu.api.ovh.com/1.0");
-        let OvhLogin::Application { key, consumer, .. } = ovh.login else { panic!("{:?}", ovh.login) };
-        assert_eq!((key.as_str(), consumer.path()), ("AK", Path::new("/etc/twinsite/ck")));
+        let OvhLogin::Application { key, consumer, .. } = ovh.login else {
+            panic!("{:?}", ovh.login)
+        };
+        assert_eq!(
+            (key.as_str(), consumer.path()),
+            ("AK", Path::new("/etc/twinsite/ck"))
+        );
 
-        let account =
-            read("[ovh]\nclient_id = \"EU.1\"\nclient_secret_file = \"s\"\n").ovh().unwrap().unwrap();
-        let OvhLogin::ServiceAccount { tokens, .. } = account.login else { panic!("{:?}", account.login) };
+        let account = read("[ovh]\nclient_id = \"EU.1\"\nclient_secret_file = \"s\"\n")
+            .ovh()
+            .unwrap()
+            .unwrap();
+        let OvhLogin::ServiceAccount { tokens, .. } = account.login else {
+            panic!("{:?}", account.login)
+        };
         assert_eq!(tokens.to_string(), "https://www.ovh.com/auth/oauth2/token");
-        for half in
-            ["[ovh]\n", "[ovh]\napplication_key = \"AK\"\n", &format!("{application}client_id = \"x\"\n")]
-        {
+        for half in [
+            "[ovh]\n",
+            "[ovh]\napplication_key = \"AK\"\n",
+            &format!("{application}client_id = \"x\"\n"),
+        ] {
             assert!(read(half).ovh().is_err(), "{half}");
         }
         assert!(read("").ovh().unwrap().is_none());
@@ -230,15 +265,24 @@ mod tests {
     #[test]
     fn the_token_endpoint_follows_the_region() {
         for (keys, expected) in [
-            ("endpoint = 'https://ca.api.ovh.com/1.0'", "https://ca.ovh.com/auth/oauth2/token"),
-            ("endpoint = 'https://api.us.ovhcloud.com/1.0'", "https://us.ovhcloud.com/auth/oauth2/token"),
+            (
+                "endpoint = 'https://ca.api.ovh.com/1.0'",
+                "https://ca.ovh.com/auth/oauth2/token",
+            ),
+            (
+                "endpoint = 'https://api.us.ovhcloud.com/1.0'",
+                "https://us.ovhcloud.com/auth/oauth2/token",
+            ),
             (
                 "endpoint = 'https://ca.api.ovh.com/1.0'\ntoken_endpoint = 'https://a.example/t'",
                 "https://a.example/t",
             ),
         ] {
-            let config = read(&format!("[ovh]\nclient_id = 'a'\nclient_secret_file = 's'\n{keys}"));
-            let OvhLogin::ServiceAccount { tokens, .. } = config.ovh().unwrap().unwrap().login else {
+            let config = read(&format!(
+                "[ovh]\nclient_id = 'a'\nclient_secret_file = 's'\n{keys}"
+            ));
+            let OvhLogin::ServiceAccount { tokens, .. } = config.ovh().unwrap().unwrap().login
+            else {
                 panic!()
             };
             assert_eq!(tokens.to_string(), expected);
@@ -247,12 +291,19 @@ mod tests {
 
     #[test]
     fn hetzner_and_exec_have_defaults() {
-        let hetzner =
-            read("[hetzner-robot]\nuser = \"#ws+x\"\npassword_file = \"p\"\n").hetzner_robot().unwrap();
-        assert_eq!(hetzner.endpoint.to_string(), "https://robot-ws.your-server.de");
+        let hetzner = read("[hetzner-robot]\nuser = \"#ws+x\"\npassword_file = \"p\"\n")
+            .hetzner_robot()
+            .unwrap();
+        assert_eq!(
+            hetzner.endpoint.to_string(),
+            "https://robot-ws.your-server.de"
+        );
         let exec = read("[exec]\nprogram = \"/bin/route\"\n").exec().unwrap();
         assert_eq!(exec.timeout, Duration::from_secs(10));
-        assert!(toml::from_str::<ProvidersConfig>("[exec]\nprogram = \"x\"\npassword = \"y\"\n").is_err());
+        assert!(
+            toml::from_str::<ProvidersConfig>("[exec]\nprogram = \"x\"\npassword = \"y\"\n")
+                .is_err()
+        );
         assert!(toml::from_str::<ProvidersConfig>("[ovh]\nendpoint = \"http://x\"\n").is_err());
     }
 }

@@ -13,17 +13,41 @@ const RECIPIENTS_MAX: usize = 100;
 
 /// Returns the first key beyond its limit, with the problem and the remedy.
 pub(super) fn oversized(node: &NodeConfig) -> Option<(&'static str, String)> {
-    let recipients = node.notify.mail.iter().map(|mail| mail.to.len()).max().unwrap_or_default();
+    let recipients = node
+        .notify
+        .mail
+        .iter()
+        .map(|mail| mail.to.len())
+        .max()
+        .unwrap_or_default();
     let sizes = [
         ("cores", node.cores.unwrap_or_default(), CORES_MAX, "cores"),
         ("instance", node.instances.len(), INSTANCES_MAX, "instances"),
-        ("notify.webhook", node.notify.webhook.len(), TARGETS_MAX, "targets"),
-        ("notify.ntfy", node.notify.ntfy.len(), TARGETS_MAX, "targets"),
-        ("notify.mail", node.notify.mail.len(), TARGETS_MAX, "targets"),
+        (
+            "notify.webhook",
+            node.notify.webhook.len(),
+            TARGETS_MAX,
+            "targets",
+        ),
+        (
+            "notify.ntfy",
+            node.notify.ntfy.len(),
+            TARGETS_MAX,
+            "targets",
+        ),
+        (
+            "notify.mail",
+            node.notify.mail.len(),
+            TARGETS_MAX,
+            "targets",
+        ),
         ("notify.mail", recipients, RECIPIENTS_MAX, "recipients"),
     ];
     let (key, size, max, unit) = sizes.into_iter().find(|(_, size, max, _)| size > max)?;
-    Some((key, format!("{size} {unit} are too many; write at most {max}")))
+    Some((
+        key,
+        format!("{size} {unit} are too many; write at most {max}"),
+    ))
 }
 
 #[cfg(test)]
@@ -36,12 +60,17 @@ mod tests {
     fn a_size_beyond_its_limit_is_named() {
         let text = "node = 'gra-1'\ncluster_file = 'cluster.toml'\ndata = 'data'\n[tls]\nca = 'a'\ncert = 'b'\nkey = 'c'";
         let with_cores = |cores| {
-            oversized(&parse_node(Path::new("node.toml"), &format!("cores = {cores}\n{text}")).unwrap())
+            oversized(
+                &parse_node(Path::new("node.toml"), &format!("cores = {cores}\n{text}")).unwrap(),
+            )
         };
         assert_eq!(with_cores(CORES_MAX), None);
         assert_eq!(
             with_cores(CORES_MAX + 1),
-            Some(("cores", "1025 cores are too many; write at most 1024".to_owned()))
+            Some((
+                "cores",
+                "1025 cores are too many; write at most 1024".to_owned()
+            ))
         );
     }
 }

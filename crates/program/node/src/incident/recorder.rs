@@ -10,8 +10,8 @@ use twinsite_controller::Notice;
 use twinsite_drill::report::DrillReport;
 use twinsite_model::state::NodeIncarnation;
 use twinsite_model::{
-    Event, FloatingIpName, Incarnation, NodeId, Operation, OperationId, OperationKind, Outcome, State,
-    WallTime,
+    Event, FloatingIpName, Incarnation, NodeId, Operation, OperationId, OperationKind, Outcome,
+    State, WallTime,
 };
 
 /// Number of the newest timeline lines to keep.
@@ -73,9 +73,18 @@ pub(super) enum IncidentSubject {
     /// A move that ended.
     Moved(Box<Operation>),
     /// A silent owner that returned in time.
-    Nearly { ip: FloatingIpName, owner: NodeId, silent_for: Duration, lease: Duration },
+    Nearly {
+        ip: FloatingIpName,
+        owner: NodeId,
+        silent_for: Duration,
+        lease: Duration,
+    },
     /// A move that was blocked.
-    Blocked { ip: FloatingIpName, reason: &'static str, why: Vec<String> },
+    Blocked {
+        ip: FloatingIpName,
+        reason: &'static str,
+        why: Vec<String>,
+    },
 }
 
 #[derive(Debug)]
@@ -110,7 +119,10 @@ pub(super) struct IncidentRecorder {
 
 /// Whether an event belongs in reports. Room events are too frequent.
 pub(super) fn is_reportable(event: &Event) -> bool {
-    !matches!(event, Event::RoomPinned { .. } | Event::RoomsExpired { .. } | Event::StepStarted { .. })
+    !matches!(
+        event,
+        Event::RoomPinned { .. } | Event::RoomsExpired { .. } | Event::StepStarted { .. }
+    )
 }
 
 impl IncidentRecorder {
@@ -128,14 +140,21 @@ impl IncidentRecorder {
     }
 
     /// Records an observation. Returns a report early if too many are pending.
-    pub(super) fn observe(&mut self, at: WallTime, seen: IncidentObservation) -> Option<DrillReport> {
+    pub(super) fn observe(
+        &mut self,
+        at: WallTime,
+        seen: IncidentObservation,
+    ) -> Option<DrillReport> {
         match seen {
             IncidentObservation::Change { events, state } => {
                 self.state = state;
                 self.names = NodeNames::agreed(&self.state);
                 self.compare_clocks(at);
                 let of_this_incarnation = self.ahead_ms.is_some();
-                for event in events.iter().filter(|event| of_this_incarnation && is_reportable(event)) {
+                for event in events
+                    .iter()
+                    .filter(|event| of_this_incarnation && is_reportable(event))
+                {
                     self.change(at, event);
                 }
             }
@@ -143,7 +162,10 @@ impl IncidentRecorder {
             IncidentObservation::Notice(notice) => self.notice(at, &notice),
         }
         let crowded = self.due.len() > DUE_MAX;
-        crowded.then(|| self.due.pop_front()).flatten().map(|due| self.report(&due))
+        crowded
+            .then(|| self.due.pop_front())
+            .flatten()
+            .map(|due| self.report(&due))
     }
 
     /// Returns when the next report is due.
@@ -162,8 +184,16 @@ impl IncidentRecorder {
             (IncidentSubject::Moved(operation), LineKind::Began(id)) => operation.id == *id,
             _ => false,
         };
-        let zero = self.lines.iter().rev().find(of_subject).map_or(due.seen, |line| line.at);
-        let since = WallTime(zero.0.saturating_sub(u64::try_from(BEFORE.as_millis()).unwrap_or(u64::MAX)));
+        let zero = self
+            .lines
+            .iter()
+            .rev()
+            .find(of_subject)
+            .map_or(due.seen, |line| line.at);
+        let since = WallTime(
+            zero.0
+                .saturating_sub(u64::try_from(BEFORE.as_millis()).unwrap_or(u64::MAX)),
+        );
         let lines: Vec<_> = self.lines.iter().filter(|line| line.at >= since).collect();
         report::build(&due.subject, &lines, zero, &self.state, &self.names)
     }
@@ -172,7 +202,12 @@ impl IncidentRecorder {
         if self.lines.len() >= LINES_MAX {
             self.lines.pop_front();
         }
-        self.lines.push_back(TimelineLine { at, source, what, kind });
+        self.lines.push_back(TimelineLine {
+            at,
+            source,
+            what,
+            kind,
+        });
     }
 
     fn change(&mut self, at: WallTime, event: &Event) {
@@ -195,8 +230,12 @@ impl IncidentRecorder {
 
     /// Returns the number of pending reports about other addresses that left the same owner.
     fn reports_of_same_loss(&self, operation: &Operation) -> usize {
-        let left =
-            |operation: &Operation| operation.from.as_ref().map(|owner| (owner.node, owner.incarnation));
+        let left = |operation: &Operation| {
+            operation
+                .from
+                .as_ref()
+                .map(|owner| (owner.node, owner.incarnation))
+        };
         let is_same = |due: &&PendingReport| matches!(&due.subject, IncidentSubject::Moved(other) if other.ip != operation.ip && left(other) == left(operation));
         self.due.iter().filter(is_same).count()
     }
@@ -204,8 +243,15 @@ impl IncidentRecorder {
     /// Estimates the clock offset. A change always arrives after its commit, so the smallest difference is
     /// the best estimate.
     fn compare_clocks(&mut self, at: WallTime) {
-        let is_recorded = |recorded: &NodeIncarnation| recorded.incarnation >= self.local.incarnation;
-        if self.ahead_ms.is_some() || self.state.nodes.get(&self.local.node).is_some_and(is_recorded) {
+        let is_recorded =
+            |recorded: &NodeIncarnation| recorded.incarnation >= self.local.incarnation;
+        if self.ahead_ms.is_some()
+            || self
+                .state
+                .nodes
+                .get(&self.local.node)
+                .is_some_and(is_recorded)
+        {
             let ahead = i128::from(at.0) - i128::from(self.state.wall.0);
             self.ahead_ms = Some(self.ahead_ms.map_or(ahead, |least| least.min(ahead)));
         }
@@ -216,7 +262,8 @@ impl IncidentRecorder {
     fn is_recent(&self, at: WallTime, operation: &Operation) -> bool {
         let ended = operation.ended.map_or(self.state.wall, |(ended, _)| ended);
         let age = |ahead: i128| i128::from(at.0) - ahead - i128::from(ended.0);
-        self.ahead_ms.is_some_and(|ahead| age(ahead) <= UPDATE_TIMEOUT.as_millis().cast_signed())
+        self.ahead_ms
+            .is_some_and(|ahead| age(ahead) <= UPDATE_TIMEOUT.as_millis().cast_signed())
     }
 
     fn answers(&mut self, at: WallTime, answers: &ExternalProbeResults) {
@@ -229,7 +276,9 @@ impl IncidentRecorder {
                     let name = self.names.name(*node);
                     (format!("{ip}: {name} answers ({token})"), Some(name))
                 }
-                ExternalProbeResult::Silent { detail, .. } => (format!("{ip}: no answer: {detail}"), None),
+                ExternalProbeResult::Silent { detail, .. } => {
+                    (format!("{ip}: no answer: {detail}"), None)
+                }
             };
             self.outside.insert(ip.clone(), answer.clone());
             self.push_line(at, "probes", what, LineKind::Answers(ip.clone(), answers));
@@ -238,11 +287,24 @@ impl IncidentRecorder {
 
     fn notice(&mut self, at: WallTime, notice: &Notice) {
         let subject = match notice {
-            Notice::NearlyMoved { ip, owner, silent_for, lease, .. } => {
+            Notice::NearlyMoved {
+                ip,
+                owner,
+                silent_for,
+                lease,
+                ..
+            } => {
                 let name = self.names.name(*owner);
-                let line = format!("{ip}: {name} was silent for {} ms and recovered", silent_for.as_millis());
+                let line = format!(
+                    "{ip}: {name} was silent for {} ms and recovered",
+                    silent_for.as_millis()
+                );
                 self.push_line(at, "cluster", line, LineKind::Other);
-                if self.near_failover.get(ip).is_some_and(|last| at.since(*last) < NEARLY_EVERY) {
+                if self
+                    .near_failover
+                    .get(ip)
+                    .is_some_and(|last| at.since(*last) < NEARLY_EVERY)
+                {
                     return;
                 }
                 self.near_failover.insert(ip.clone(), at);
@@ -253,17 +315,39 @@ impl IncidentRecorder {
                     lease: *lease,
                 }
             }
-            Notice::Blocked { ip, reason, rules, unfit } => {
-                let rules = rules.iter().filter(|rule| !rule.holds()).map(|rule| rule.detail.clone());
+            Notice::Blocked {
+                ip,
+                reason,
+                rules,
+                unfit,
+            } => {
+                let rules = rules
+                    .iter()
+                    .filter(|rule| !rule.holds())
+                    .map(|rule| rule.detail.clone());
                 let why = rules.chain(unfit.iter().cloned()).collect();
-                IncidentSubject::Blocked { ip: ip.clone(), reason: reason.as_str(), why }
+                IncidentSubject::Blocked {
+                    ip: ip.clone(),
+                    reason: reason.as_str(),
+                    why,
+                }
             }
             Notice::AlarmRaised(alarm) => {
-                self.push_line(at, "alarms", format!("{} began", alarm.as_str()), LineKind::Other);
+                self.push_line(
+                    at,
+                    "alarms",
+                    format!("{} began", alarm.as_str()),
+                    LineKind::Other,
+                );
                 return;
             }
             Notice::AlarmCleared(alarm) => {
-                self.push_line(at, "alarms", format!("{} is over", alarm.as_str()), LineKind::Other);
+                self.push_line(
+                    at,
+                    "alarms",
+                    format!("{} is over", alarm.as_str()),
+                    LineKind::Other,
+                );
                 return;
             }
             Notice::Decided(_) | Notice::WouldHave(_) | Notice::LeadershipMoves { .. } => return,
@@ -272,13 +356,19 @@ impl IncidentRecorder {
     }
 
     fn schedule_report(&mut self, seen: WallTime, subject: IncidentSubject) {
-        self.due.push_back(PendingReport { at: seen.plus(AFTER), seen, subject });
+        self.due.push_back(PendingReport {
+            at: seen.plus(AFTER),
+            seen,
+            subject,
+        });
     }
 }
 
 /// Whether a move needs a report. A successful switchover or initial placement does not.
 fn needs_report(operation: &Operation) -> bool {
-    let went_well = operation.ended.is_some_and(|(_, outcome)| outcome == Outcome::Verified);
+    let went_well = operation
+        .ended
+        .is_some_and(|(_, outcome)| outcome == Outcome::Verified);
     match operation.kind {
         OperationKind::Failover | OperationKind::Forced | OperationKind::Failback => true,
         OperationKind::Switchover | OperationKind::Placement => !went_well,

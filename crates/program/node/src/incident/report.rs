@@ -21,7 +21,12 @@ pub(super) fn build(
 ) -> DrillReport {
     let text = match subject {
         IncidentSubject::Moved(operation) => moved(operation, names),
-        IncidentSubject::Nearly { ip, owner, silent_for, lease } => IncidentText {
+        IncidentSubject::Nearly {
+            ip,
+            owner,
+            silent_for,
+            lease,
+        } => IncidentText {
             title: "near-failover",
             description: format!(
                 "{ip}: {} was silent for {} ms and recovered; after {} ms it would have been replaced",
@@ -43,7 +48,10 @@ pub(super) fn build(
     let end = lines.last().map_or(zero, |line| line.at);
     let run = RunReport {
         run: 1,
-        gap_ms: GapMs { http: silence.map(|(from, to)| to.0.saturating_sub(from.0)), ..GapMs::default() },
+        gap_ms: GapMs {
+            http: silence.map(|(from, to)| to.0.saturating_sub(from.0)),
+            ..GapMs::default()
+        },
         phases_ms: text.phases,
         owner_before: text.owner_before,
         owner_after: text.owner_after,
@@ -59,14 +67,27 @@ pub(super) fn build(
         began_ms: zero.0,
         scenario: text.title.to_owned(),
         description: text.description,
-        verdict: if text.broken.is_empty() { DrillVerdict::Pass } else { DrillVerdict::Fail },
-        profile: spec.map_or_else(Profile::default, |spec| spec.profile).to_string(),
-        store: if embedded { "embedded".into() } else { "redis".into() },
+        verdict: if text.broken.is_empty() {
+            DrillVerdict::Pass
+        } else {
+            DrillVerdict::Fail
+        },
+        profile: spec
+            .map_or_else(Profile::default, |spec| spec.profile)
+            .to_string(),
+        store: if embedded {
+            "embedded".into()
+        } else {
+            "redis".into()
+        },
         broken: text.broken,
         limits: Vec::new(),
         counts: Vec::new(),
         runs: vec![run],
-        audit: Audit { evidence: text.evidence, ..Audit::clean() },
+        audit: Audit {
+            evidence: text.evidence,
+            ..Audit::clean()
+        },
     }
 }
 
@@ -88,7 +109,11 @@ fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
         "{}: {} -> {to} by {}, because {}",
         operation.ip,
         from.map_or_else(|| "nobody".to_owned(), |owner| names.name(owner.node)),
-        if operation.by.is_empty() { "the cluster" } else { &operation.by },
+        if operation.by.is_empty() {
+            "the cluster"
+        } else {
+            &operation.by
+        },
         operation.reason.as_str()
     );
     let broken = match operation.ended {
@@ -97,7 +122,10 @@ fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
         Some((_, Outcome::Aborted)) => Some("the move was aborted"),
         None => Some("the move has not ended"),
     };
-    let details = operation.steps.iter().filter(|record| !record.detail.is_empty());
+    let details = operation
+        .steps
+        .iter()
+        .filter(|record| !record.detail.is_empty());
     let details = details.map(|record| format!("{}: {}", record.step, record.detail));
     IncidentText {
         title: operation.kind.as_str(),
@@ -136,7 +164,10 @@ fn ip(subject: &IncidentSubject) -> &FloatingIpName {
 }
 
 /// Returns the sequence of nodes that responded to this node's probes of the address, each with its start time.
-fn answers<'a>(ip: &FloatingIpName, lines: &[&'a TimelineLine]) -> Vec<(WallTime, Option<&'a str>)> {
+fn answers<'a>(
+    ip: &FloatingIpName,
+    lines: &[&'a TimelineLine],
+) -> Vec<(WallTime, Option<&'a str>)> {
     let answers = lines.iter().filter_map(|line| match &line.kind {
         LineKind::Answers(of, node) if of == ip => Some((line.at, node.as_deref())),
         _ => None,
@@ -145,9 +176,14 @@ fn answers<'a>(ip: &FloatingIpName, lines: &[&'a TimelineLine]) -> Vec<(WallTime
 }
 
 /// Returns the longest gap without a response among those that ended after `zero`.
-fn longest_silence(answers: &[(WallTime, Option<&str>)], zero: WallTime) -> Option<(WallTime, WallTime)> {
+fn longest_silence(
+    answers: &[(WallTime, Option<&str>)],
+    zero: WallTime,
+) -> Option<(WallTime, WallTime)> {
     let pairs = answers.windows(2).filter_map(|pair| {
-        let [(from, None), (to, Some(_))] = pair else { return None };
+        let [(from, None), (to, Some(_))] = pair else {
+            return None;
+        };
         (*to >= zero).then_some((*from, *to))
     });
     pairs.max_by_key(|(from, to)| to.since(*from))
@@ -165,7 +201,10 @@ fn spans(
     let ends = answers.iter().skip(1).map(|(at, _)| *at).chain([end]);
     for ((from, node), to) in answers.iter().zip(ends) {
         if let Some(node) = node {
-            nodes.entry(node).or_default().push((since(*from), since(to)));
+            nodes
+                .entry(node)
+                .or_default()
+                .push((since(*from), since(to)));
         }
     }
     let phases = match subject {
@@ -183,19 +222,33 @@ fn spans(
         gaps: gap.into_iter().collect(),
         nodes: nodes
             .into_iter()
-            .map(|(node, answered)| NodeSpans { node: node.to_owned(), answered })
+            .map(|(node, answered)| NodeSpans {
+                node: node.to_owned(),
+                answered,
+            })
             .collect(),
     }
 }
 
 /// Returns each step's span relative to the decision. All these times are from the leader's clock.
 fn phase_spans(operation: &Operation) -> Vec<PhaseSpan> {
-    let Some(zero) = operation.steps.first().map(|record| record.started) else { return Vec::new() };
-    let spans = operation.steps.iter().filter(|record| record.step != Step::Decide).filter_map(|record| {
-        let (finished, _) = record.finished?;
-        let (from_ms, to_ms) = (since(record.started, zero), since(finished, zero));
-        Some(PhaseSpan { of_move: 1, phase: record.step.as_str().into(), from_ms, to_ms })
-    });
+    let Some(zero) = operation.steps.first().map(|record| record.started) else {
+        return Vec::new();
+    };
+    let spans = operation
+        .steps
+        .iter()
+        .filter(|record| record.step != Step::Decide)
+        .filter_map(|record| {
+            let (finished, _) = record.finished?;
+            let (from_ms, to_ms) = (since(record.started, zero), since(finished, zero));
+            Some(PhaseSpan {
+                of_move: 1,
+                phase: record.step.as_str().into(),
+                from_ms,
+                to_ms,
+            })
+        });
     spans.collect()
 }
 
@@ -205,5 +258,9 @@ fn since(at: WallTime, zero: WallTime) -> i64 {
 }
 
 fn entry(line: &TimelineLine, zero: WallTime) -> TimelineEntry {
-    TimelineEntry { at_ms: since(line.at, zero), source: line.source.into(), what: line.what.clone() }
+    TimelineEntry {
+        at_ms: since(line.at, zero),
+        source: line.source.into(),
+        what: line.what.clone(),
+    }
 }

@@ -25,7 +25,11 @@ pub(crate) struct IncidentSender {
 
 impl IncidentSender {
     /// Creates the handle and its writer.
-    pub(crate) fn new(data: &Path, local: LocalIncarnation, state: Arc<State>) -> (Self, IncidentWriter) {
+    pub(crate) fn new(
+        data: &Path,
+        local: LocalIncarnation,
+        state: Arc<State>,
+    ) -> (Self, IncidentWriter) {
         let (seen, inbox) = mpsc::channel(WAITING_MAX);
         let writer = IncidentWriter {
             folder: data.join(FOLDER),
@@ -40,8 +44,10 @@ impl IncidentSender {
         if !change.events.iter().any(is_reportable) {
             return;
         }
-        let seen =
-            IncidentObservation::Change { events: change.events.clone(), state: Arc::clone(&change.state) };
+        let seen = IncidentObservation::Change {
+            events: change.events.clone(),
+            state: Arc::clone(&change.state),
+        };
         if self.seen.try_send(seen).is_err() {
             tracing::debug!("incident queue full; change dropped");
         }
@@ -65,7 +71,10 @@ impl IncidentWriter {
     ) {
         loop {
             record_success();
-            let due = self.incident_recorder.next_due().map(|at| at.since(TokioRuntime::wall_now()));
+            let due = self
+                .incident_recorder
+                .next_due()
+                .map(|at| at.since(TokioRuntime::wall_now()));
             let sleep = async {
                 match due {
                     Some(pause) => tokio::time::sleep(pause).await,
@@ -89,7 +98,10 @@ impl IncidentWriter {
                     continue;
                 }
             };
-            if let Some(report) = self.incident_recorder.observe(TokioRuntime::wall_now(), seen) {
+            if let Some(report) = self
+                .incident_recorder
+                .observe(TokioRuntime::wall_now(), seen)
+            {
                 self.write(report).await;
             }
         }
@@ -108,7 +120,9 @@ impl IncidentWriter {
             Ok(Err(error)) => {
                 tracing::error!(of = %what, %description, %error, "incident report could not be written");
             }
-            Err(error) => tracing::error!(of = %what, %error, "incident report could not be written"),
+            Err(error) => {
+                tracing::error!(of = %what, %error, "incident report could not be written")
+            }
         }
     }
 }

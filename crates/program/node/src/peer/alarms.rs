@@ -20,14 +20,32 @@ pub struct OpenAlarm {
 }
 
 fn to_pb(alarms: Vec<OpenAlarm>) -> Vec<pb::OpenAlarm> {
-    let convert =
-        |OpenAlarm { subject, name, title, is_ending }| pb::OpenAlarm { subject, name, title, is_ending };
+    let convert = |OpenAlarm {
+                       subject,
+                       name,
+                       title,
+                       is_ending,
+                   }| pb::OpenAlarm {
+        subject,
+        name,
+        title,
+        is_ending,
+    };
     alarms.into_iter().map(convert).collect()
 }
 
 fn from_pb(alarms: Vec<pb::OpenAlarm>) -> Vec<OpenAlarm> {
-    let convert =
-        |pb::OpenAlarm { subject, name, title, is_ending }| OpenAlarm { subject, name, title, is_ending };
+    let convert = |pb::OpenAlarm {
+                       subject,
+                       name,
+                       title,
+                       is_ending,
+                   }| OpenAlarm {
+        subject,
+        name,
+        title,
+        is_ending,
+    };
     alarms.into_iter().map(convert).collect()
 }
 
@@ -36,10 +54,15 @@ pub(super) fn exchange(
     tracker: &SharedAlarmTracker,
     request: pb::ExchangeAlarmsRequest,
 ) -> Result<pb::ExchangeAlarmsResponse, Status> {
-    let open = tracker.lock().exchange(request.term, from_pb(request.alarms));
-    let open =
-        open.ok_or_else(|| Status::failed_precondition("this node sends no notifications in that term"))?;
-    Ok(pb::ExchangeAlarmsResponse { alarms: to_pb(open) })
+    let open = tracker
+        .lock()
+        .exchange(request.term, from_pb(request.alarms));
+    let open = open.ok_or_else(|| {
+        Status::failed_precondition("this node sends no notifications in that term")
+    })?;
+    Ok(pb::ExchangeAlarmsResponse {
+        alarms: to_pb(open),
+    })
 }
 
 impl PeerClient {
@@ -51,7 +74,10 @@ impl PeerClient {
         alarms: Vec<OpenAlarm>,
         timeout: Duration,
     ) -> Result<Vec<OpenAlarm>, PeerError> {
-        let request = pb::ExchangeAlarmsRequest { term, alarms: to_pb(alarms) };
+        let request = pb::ExchangeAlarmsRequest {
+            term,
+            alarms: to_pb(alarms),
+        };
         let response = self
             .call(to, CallPriority::Ordinary, timeout, async |mut client| {
                 client.exchange_alarms(request).await

@@ -17,9 +17,10 @@ pub(super) struct CallerHeader(pub(super) Option<Header>);
 impl Interceptor for CallerHeader {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(header) = &self.0 {
-            request
-                .metadata_mut()
-                .insert_bin(HEADER, BinaryMetadataValue::from_bytes(&header.encode_to_vec()));
+            request.metadata_mut().insert_bin(
+                HEADER,
+                BinaryMetadataValue::from_bytes(&header.encode_to_vec()),
+            );
         }
         Ok(request)
     }
@@ -31,12 +32,21 @@ pub(super) fn check(
     caller: NodeId,
     metadata: &MetadataMap,
 ) -> Result<(), Status> {
-    let Some(value) = metadata.get_bin(HEADER) else { return Ok(()) };
-    let header = value.to_bytes().ok().and_then(|bytes| Header::decode(bytes).ok());
-    let header = header.filter(|header| header.from == caller.0).ok_or(MessageRejection::Malformed);
-    header.and_then(|header| inbound.admit_caller(&header)).map_err(|rejection| match rejection {
-        // This is no refusal, because the caller may be the node with the right history.
-        MessageRejection::OtherHistory(_) => Status::unavailable(rejection.to_string()),
-        _ => Status::permission_denied(rejection.to_string()),
-    })
+    let Some(value) = metadata.get_bin(HEADER) else {
+        return Ok(());
+    };
+    let header = value
+        .to_bytes()
+        .ok()
+        .and_then(|bytes| Header::decode(bytes).ok());
+    let header = header
+        .filter(|header| header.from == caller.0)
+        .ok_or(MessageRejection::Malformed);
+    header
+        .and_then(|header| inbound.admit_caller(&header))
+        .map_err(|rejection| match rejection {
+            // This is no refusal, because the caller may be the node with the right history.
+            MessageRejection::OtherHistory(_) => Status::unavailable(rejection.to_string()),
+            _ => Status::permission_denied(rejection.to_string()),
+        })
 }

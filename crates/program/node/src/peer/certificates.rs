@@ -45,23 +45,37 @@ pub async fn on_store<T: Send + 'static>(
     call: impl FnOnce(&KeyStore) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let store = store.clone();
-    tokio::task::spawn_blocking(move || call(&store)).await.map_err(|error| error.to_string())?
+    tokio::task::spawn_blocking(move || call(&store))
+        .await
+        .map_err(|error| error.to_string())?
 }
 
 impl CertificateDeps {
     /// Returns this node's status.
     pub async fn status(&self) -> CertificateStatus {
         let keys = match &self.keys {
-            Some(store) => on_store(store, |store| Ok(store.ids())).await.unwrap_or_default(),
+            Some(store) => on_store(store, |store| Ok(store.ids()))
+                .await
+                .unwrap_or_default(),
             None => BTreeSet::new(),
         };
-        let loaded = self.proxy.as_ref().map(Proxy::certificates).unwrap_or_default();
+        let loaded = self
+            .proxy
+            .as_ref()
+            .map(Proxy::certificates)
+            .unwrap_or_default();
         let files = loaded.certificates.iter().filter_map(|file| {
-            let expires = WallTime(u64::try_from(file.expires?).unwrap_or(0).saturating_mul(1_000));
+            let expires = WallTime(
+                u64::try_from(file.expires?)
+                    .unwrap_or(0)
+                    .saturating_mul(1_000),
+            );
             Some((file.name.clone(), (file.hosts.clone(), expires)))
         });
         let handles = self.floating_ips.lock();
-        let attached = handles.iter().filter(|(_, handle)| handle.observe().attached.is_some());
+        let attached = handles
+            .iter()
+            .filter(|(_, handle)| handle.observe().attached.is_some());
         CertificateStatus {
             published: Revision(self.published.load(Ordering::Acquire)),
             serving: attached.map(|(ip, _)| ip.clone()).collect(),
@@ -71,18 +85,35 @@ impl CertificateDeps {
     }
 
     fn store(&self) -> Result<&KeyStore, Status> {
-        self.keys.as_ref().ok_or_else(|| Status::failed_precondition("a witness keeps no keys"))
+        self.keys
+            .as_ref()
+            .ok_or_else(|| Status::failed_precondition("a witness keeps no keys"))
     }
 
-    pub(super) async fn put_key(&self, request: pb::PutKeyRequest) -> Result<pb::PutKeyResponse, Status> {
-        let stored = on_store(self.store()?, |store| store.put(&PrivateKey::from_pem(request.pem)?)).await;
-        stored.map(|()| pb::PutKeyResponse {}).map_err(Status::failed_precondition)
+    pub(super) async fn put_key(
+        &self,
+        request: pb::PutKeyRequest,
+    ) -> Result<pb::PutKeyResponse, Status> {
+        let stored = on_store(self.store()?, |store| {
+            store.put(&PrivateKey::from_pem(request.pem)?)
+        })
+        .await;
+        stored
+            .map(|()| pb::PutKeyResponse {})
+            .map_err(Status::failed_precondition)
     }
 
-    pub(super) async fn get_key(&self, request: pb::GetKeyRequest) -> Result<pb::GetKeyResponse, Status> {
+    pub(super) async fn get_key(
+        &self,
+        request: pb::GetKeyRequest,
+    ) -> Result<pb::GetKeyResponse, Status> {
         let id = KeyId::try_from(request.id).map_err(Status::invalid_argument)?;
-        let key = on_store(self.store()?, move |store| Ok(store.get(&id))).await.map_err(Status::internal)?;
-        Ok(pb::GetKeyResponse { pem: key.map(|key| key.expose().to_owned()) })
+        let key = on_store(self.store()?, move |store| Ok(store.get(&id)))
+            .await
+            .map_err(Status::internal)?;
+        Ok(pb::GetKeyResponse {
+            pem: key.map(|key| key.expose().to_owned()),
+        })
     }
 
     pub(super) async fn get_status(&self) -> pb::GetCertificateStatusResponse {
@@ -103,10 +134,19 @@ impl CertificateDeps {
 
 impl PeerClient {
     /// Stores a private key on a serving node.
-    pub async fn put_key(&self, to: NodeId, key: &PrivateKey, timeout: Duration) -> Result<(), PeerError> {
-        let request = pb::PutKeyRequest { pem: key.expose().to_owned() };
-        self.call(to, CallPriority::Ordinary, timeout, async |mut client| client.put_key(request).await)
-            .await?;
+    pub async fn put_key(
+        &self,
+        to: NodeId,
+        key: &PrivateKey,
+        timeout: Duration,
+    ) -> Result<(), PeerError> {
+        let request = pb::PutKeyRequest {
+            pem: key.expose().to_owned(),
+        };
+        self.call(to, CallPriority::Ordinary, timeout, async |mut client| {
+            client.put_key(request).await
+        })
+        .await?;
         Ok(())
     }
 
@@ -118,9 +158,14 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<Option<PrivateKey>, PeerError> {
         let request = pb::GetKeyRequest { id: id.to_string() };
-        let response =
-            self.call(to, CallPriority::Ordinary, timeout, async |mut client| client.get_key(request).await);
-        Ok(response.await?.pem.and_then(|pem| PrivateKey::from_pem(pem).ok()).filter(|key| key.id() == id))
+        let response = self.call(to, CallPriority::Ordinary, timeout, async |mut client| {
+            client.get_key(request).await
+        });
+        Ok(response
+            .await?
+            .pem
+            .and_then(|pem| PrivateKey::from_pem(pem).ok())
+            .filter(|key| key.id() == id))
     }
 
     /// Queries a node's certificates and its readiness for challenges.
@@ -130,13 +175,23 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<CertificateStatus, PeerError> {
         let response = self.call(to, CallPriority::Ordinary, timeout, async |mut client| {
-            client.get_certificate_status(pb::GetCertificateStatusRequest {}).await
+            client
+                .get_certificate_status(pb::GetCertificateStatusRequest {})
+                .await
         });
         let response = response.await?;
         Ok(CertificateStatus {
             published: Revision(response.published),
-            serving: response.serving.iter().filter_map(|ip| ip.parse().ok()).collect(),
-            keys: response.keys.into_iter().filter_map(|id| id.try_into().ok()).collect(),
+            serving: response
+                .serving
+                .iter()
+                .filter_map(|ip| ip.parse().ok())
+                .collect(),
+            keys: response
+                .keys
+                .into_iter()
+                .filter_map(|id| id.try_into().ok())
+                .collect(),
             files: response
                 .files
                 .into_iter()

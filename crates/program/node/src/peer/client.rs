@@ -28,8 +28,8 @@ use twinsite_consensus::{ConnectionPair, LogIndex};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
-    ApplyResult, ClusterName, ClusterSpec, NodeId, Proposal, Revision, RoomKey, UpstreamName, WallTime,
-    encoding,
+    ApplyResult, ClusterName, ClusterSpec, NodeId, Proposal, Revision, RoomKey, UpstreamName,
+    WallTime, encoding,
 };
 use twinsite_rooms::{Gossip, RoomPin};
 
@@ -146,7 +146,8 @@ impl PeerClient {
         if *old == new {
             return;
         }
-        self.connections().retain(|(node, _), _| old.get(node) == new.get(node));
+        self.connections()
+            .retain(|(node, _), _| old.get(node) == new.get(node));
         self.0.addresses.store(Arc::new(new));
     }
 
@@ -169,7 +170,9 @@ impl PeerClient {
 
     /// Returns the round-trip time of the last ping that a node answered.
     pub fn round_trip(&self, to: NodeId) -> Option<Duration> {
-        self.connections().get(&(to, CallPriority::Urgent))?.round_trip
+        self.connections()
+            .get(&(to, CallPriority::Urgent))?
+            .round_trip
     }
 
     /// Returns the current time on a node's clock, if it has recently answered a ping.
@@ -190,7 +193,9 @@ impl PeerClient {
         proposal: &Proposal,
         timeout: Duration,
     ) -> Result<ApplyResult, PeerError> {
-        let request = pb::ProposeSessionRequest { proposal: encoding::encode_proposal(proposal) };
+        let request = pb::ProposeSessionRequest {
+            proposal: encoding::encode_proposal(proposal),
+        };
         let answer = self
             .call(to, CallPriority::Ordinary, timeout, async |mut client| {
                 client.propose_session(request).await
@@ -207,20 +212,31 @@ impl PeerClient {
         proposal: &Proposal,
         timeout: Duration,
     ) -> Result<Result<Revision, String>, PeerError> {
-        let request = pb::ProposeCommandRequest { proposal: encoding::encode_proposal(proposal) };
+        let request = pb::ProposeCommandRequest {
+            proposal: encoding::encode_proposal(proposal),
+        };
         let response = self
             .call(to, CallPriority::Ordinary, timeout, async |mut client| {
                 client.propose_command(request).await
             })
             .await?;
-        Ok(response.refusal.map_or(Ok(Revision(response.revision)), Err))
+        Ok(response
+            .refusal
+            .map_or(Ok(Revision(response.revision)), Err))
     }
 
     /// Sends room placements to a node.
-    pub async fn send_gossip(&self, to: NodeId, gossip: &Gossip, timeout: Duration) -> Result<(), PeerError> {
+    pub async fn send_gossip(
+        &self,
+        to: NodeId,
+        gossip: &Gossip,
+        timeout: Duration,
+    ) -> Result<(), PeerError> {
         let request = wire::gossip_to_pb(gossip);
-        self.call(to, CallPriority::Ordinary, timeout, async |mut client| client.spread_pins(request).await)
-            .await?;
+        self.call(to, CallPriority::Ordinary, timeout, async |mut client| {
+            client.spread_pins(request).await
+        })
+        .await?;
         Ok(())
     }
 
@@ -231,11 +247,19 @@ impl PeerClient {
         room: RoomKey,
         timeout: Duration,
     ) -> Result<Option<RoomPin>, PeerError> {
-        let request = pb::AskPinRequest { room: room.0.to_vec() };
+        let request = pb::AskPinRequest {
+            room: room.0.to_vec(),
+        };
         let answer = self
-            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.ask_pin(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.ask_pin(request).await
+            })
             .await?;
-        Ok(answer.pin.map(wire::pin).transpose()?.map(|update| update.pin))
+        Ok(answer
+            .pin
+            .map(wire::pin)
+            .transpose()?
+            .map(|update| update.pin))
     }
 
     /// Asks a node for the upstream of a room's tunnels, or of a Socket.IO session.
@@ -245,9 +269,13 @@ impl PeerClient {
         key: RoomKey,
         timeout: Duration,
     ) -> Result<Option<UpstreamName>, PeerError> {
-        let request = pb::FindUpstreamRequest { key: key.0.to_vec() };
+        let request = pb::FindUpstreamRequest {
+            key: key.0.to_vec(),
+        };
         let answer = self
-            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.find_upstream(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.find_upstream(request).await
+            })
             .await?;
         Ok(answer.upstream.map(wire::upstream_name).transpose()?)
     }
@@ -277,9 +305,13 @@ impl PeerClient {
     ) -> Result<Result<u64, ApiError>, PeerError> {
         let request = drill_wire::drill_request_to_pb(start, dry_run);
         let answer = self
-            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.begin_drill(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.begin_drill(request).await
+            })
             .await?;
-        Ok(answer.refused.map_or(Ok(answer.drill), |refused| Err(drill_wire::refused(refused))))
+        Ok(answer.refused.map_or(Ok(answer.drill), |refused| {
+            Err(drill_wire::refused(refused))
+        }))
     }
 
     /// Reports the outcome of this node's drill to the leader.
@@ -291,21 +323,43 @@ impl PeerClient {
     ) -> Result<Result<(), ApiError>, PeerError> {
         let request = drill_wire::drill_ended_to_pb(ended);
         let answer = self
-            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.end_drill(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.end_drill(request).await
+            })
             .await?;
-        Ok(answer.refused.map_or(Ok(()), |refused| Err(drill_wire::refused(refused))))
+        Ok(answer
+            .refused
+            .map_or(Ok(()), |refused| Err(drill_wire::refused(refused))))
     }
 
     /// Pings a node with this many bytes of padding in each direction.
-    pub async fn echo(&self, to: NodeId, bytes: usize, timeout: Duration) -> Result<PingResult, PeerError> {
-        let request = pb::PingRequest { padding: vec![0; bytes] };
+    pub async fn echo(
+        &self,
+        to: NodeId,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<PingResult, PeerError> {
+        let request = pb::PingRequest {
+            padding: vec![0; bytes],
+        };
         let sent_at = Instant::now();
         let answer = self
-            .call(to, CallPriority::Urgent, timeout, async |mut client| client.ping(request).await)
+            .call(to, CallPriority::Urgent, timeout, async |mut client| {
+                client.ping(request).await
+            })
             .await?;
         let clock = Some(WallTime(answer.wall_ms)).filter(|clock| clock.0 > 0);
-        self.0.public_addresses.set(to, answer.public_addresses.iter().filter_map(|text| text.parse().ok()));
-        Ok(PingResult { took: sent_at.elapsed(), clock })
+        self.0.public_addresses.set(
+            to,
+            answer
+                .public_addresses
+                .iter()
+                .filter_map(|text| text.parse().ok()),
+        );
+        Ok(PingResult {
+            took: sent_at.elapsed(),
+            clock,
+        })
     }
 
     pub(super) async fn call<R>(
@@ -321,7 +375,10 @@ impl PeerClient {
         let result = match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status))
-                if matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) =>
+                if matches!(
+                    status.code(),
+                    Code::Unavailable | Code::Unknown | Code::Cancelled
+                ) =>
             {
                 Err(PeerError::Unreachable(to))
             }
@@ -329,7 +386,10 @@ impl PeerClient {
                 if status.metadata().contains_key(REMOVED) {
                     self.0.removed.store(true, Ordering::Relaxed);
                 }
-                Err(PeerError::Refused { node: to, why: status.message().to_owned() })
+                Err(PeerError::Refused {
+                    node: to,
+                    why: status.message().to_owned(),
+                })
             }
             Err(_) => return Err(PeerError::Unreachable(to)),
         };
@@ -348,21 +408,45 @@ impl PeerClient {
 
     /// Returns the channel for a call, and its index.
     fn channel(&self, to: NodeId, lane: CallPriority) -> Result<(Channel, usize), PeerError> {
-        let address = self.0.addresses.load().get(&to).copied().ok_or(PeerError::Unknown(to))?;
+        let address = self
+            .0
+            .addresses
+            .load()
+            .get(&to)
+            .copied()
+            .ok_or(PeerError::Unknown(to))?;
         let mut connections = self.connections();
         let connection = connections.entry((to, lane)).or_default();
         let now = Instant::now();
-        let index = if lane == CallPriority::Urgent { connection.pair.choose(now) } else { 0 };
+        let index = if lane == CallPriority::Urgent {
+            connection.pair.choose(now)
+        } else {
+            0
+        };
         if let Some(channel) = connection.channel_for_call(now, index) {
             return Ok((channel, index));
         }
         // Accept only the expected node's certificate, regardless of which process listens at the address.
-        let expected = PeerIdentity { cluster: self.0.cluster.clone(), node: to };
+        let expected = PeerIdentity {
+            cluster: self.0.cluster.clone(),
+            node: to,
+        };
         // A connection's task runs on the runtime in which the connection is created.
-        let runtime = if lane == CallPriority::Urgent { urgent_runtime() } else { Handle::current() };
+        let runtime = if lane == CallPriority::Urgent {
+            urgent_runtime()
+        } else {
+            Handle::current()
+        };
         let _entered = runtime.enter();
-        let channel = self.0.tls.load().channel(self.0.dial.resolve(address), expected);
-        let channel = channel.map_err(|error| PeerError::Refused { node: to, why: error.to_string() })?;
+        let channel = self
+            .0
+            .tls
+            .load()
+            .channel(self.0.dial.resolve(address), expected);
+        let channel = channel.map_err(|error| PeerError::Refused {
+            node: to,
+            why: error.to_string(),
+        })?;
         connection.channels[index] = Some(channel.clone());
         Ok((channel, index))
     }
@@ -372,7 +456,13 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     type Error = PeerError;
 
     fn others(&self) -> Vec<NodeId> {
-        self.0.addresses.load().keys().copied().filter(|node| *node != self.0.me).collect()
+        self.0
+            .addresses
+            .load()
+            .keys()
+            .copied()
+            .filter(|node| *node != self.0.me)
+            .collect()
     }
 
     fn all_nodes(&self) -> Vec<NodeId> {
@@ -387,7 +477,9 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     ) -> Result<ReportAck, PeerError> {
         let request = report_wire::report_to_pb(report);
         let answer = self
-            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.report(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.report(request).await
+            })
             .await?;
         Ok(report_wire::report_ack(answer)?)
     }
@@ -413,7 +505,9 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     ) -> Result<RenewalAnswer, PeerError> {
         let request = wire::renewal_to_pb(renewal);
         let answer = self
-            .call(to, CallPriority::Urgent, timeout, async |mut client| client.renew(request).await)
+            .call(to, CallPriority::Urgent, timeout, async |mut client| {
+                client.renew(request).await
+            })
             .await?;
         Ok(wire::answer(answer)?)
     }
@@ -421,7 +515,9 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     async fn read_index(&self, to: NodeId, timeout: Duration) -> Result<LogIndex, PeerError> {
         let request = pb::ReadIndexRequest {};
         let answer = self
-            .call(to, CallPriority::Urgent, timeout, async |mut client| client.read_index(request).await)
+            .call(to, CallPriority::Urgent, timeout, async |mut client| {
+                client.read_index(request).await
+            })
             .await?;
         Ok(LogIndex(answer.index))
     }
@@ -432,7 +528,9 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
         release: &Release,
         timeout: Duration,
     ) -> Result<ReleaseAck, PeerError> {
-        Ok(release_ack(&self.send_releases(to, release, &[], timeout).await?))
+        Ok(release_ack(
+            &self.send_releases(to, release, &[], timeout).await?,
+        ))
     }
 
     async fn release_all(
@@ -443,13 +541,20 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     ) -> Result<Vec<ReleaseAck>, PeerError> {
         let mut acks = Vec::new();
         // An older node responds only to the first release of a request, so the rest is sent again.
-        while let Some((first, rest)) = releases.get(acks.len()..).and_then(<[Release]>::split_first) {
+        while let Some((first, rest)) = releases
+            .get(acks.len()..)
+            .and_then(<[Release]>::split_first)
+        {
             let is_alike = |next: &&Release| {
                 (next.node, next.incarnation, next.by) == (first.node, first.incarnation, first.by)
             };
             let more = &rest[..rest.iter().take_while(is_alike).count()];
             let answer = self.send_releases(to, first, more, timeout).await?;
-            acks.extend(std::iter::once(&answer).chain(answer.more.iter().take(more.len())).map(release_ack));
+            acks.extend(
+                std::iter::once(&answer)
+                    .chain(answer.more.iter().take(more.len()))
+                    .map(release_ack),
+            );
         }
         Ok(acks)
     }
@@ -464,21 +569,34 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<pb::ReleaseResponse, PeerError> {
         let request = wire::releases_to_pb(first, more);
-        self.call(to, CallPriority::Urgent, timeout, async |mut client| client.release(request).await).await
+        self.call(to, CallPriority::Urgent, timeout, async |mut client| {
+            client.release(request).await
+        })
+        .await
     }
 }
 
 fn release_ack(answer: &pb::ReleaseResponse) -> ReleaseAck {
-    ReleaseAck { leads: answer.leads, current: answer.current.map(wire::token) }
+    ReleaseAck {
+        leads: answer.leads,
+        current: answer.current.map(wire::token),
+    }
 }
 
 impl ConnectionSync for PeerClient {
     type Error = PeerError;
 
-    async fn send_updates(&self, to: NodeId, call: SyncMessage, timeout: Duration) -> Result<u64, PeerError> {
+    async fn send_updates(
+        &self,
+        to: NodeId,
+        call: SyncMessage,
+        timeout: Duration,
+    ) -> Result<u64, PeerError> {
         let request = wire::sync_message_to_pb(call);
         let answer = self
-            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.call_roll(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.call_roll(request).await
+            })
             .await?;
         Ok(answer.has)
     }
@@ -507,7 +625,10 @@ mod tests {
     #[tokio::test]
     async fn only_prolonged_silence_replaces_a_connection() {
         let channel = tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-        let mut connection = Connection { channels: [Some(channel), None], ..Connection::default() };
+        let mut connection = Connection {
+            channels: [Some(channel), None],
+            ..Connection::default()
+        };
         let began = Instant::now();
         for millis in [0, 20, 100, 500] {
             let at = began + Duration::from_millis(millis);
@@ -518,8 +639,19 @@ mod tests {
         }
         connection.unanswered_since = None; // one call got a response
         let later = began + Duration::from_secs(3_600);
-        assert!(connection.channel_for_call(later, 0).is_some(), "no call was made meanwhile");
-        assert!(connection.channel_for_call(later + STALE_AFTER, 0).is_some());
-        assert!(connection.channel_for_call(later + STALE_AFTER + Duration::from_millis(1), 0).is_none());
+        assert!(
+            connection.channel_for_call(later, 0).is_some(),
+            "no call was made meanwhile"
+        );
+        assert!(
+            connection
+                .channel_for_call(later + STALE_AFTER, 0)
+                .is_some()
+        );
+        assert!(
+            connection
+                .channel_for_call(later + STALE_AFTER + Duration::from_millis(1), 0)
+                .is_none()
+        );
     }
 }

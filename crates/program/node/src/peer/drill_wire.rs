@@ -8,7 +8,10 @@ use twinsite_api::{ApiError, ErrorReason};
 use twinsite_model::drill::{DRILL_TEXT_BYTES_MAX, SUMMARY_BYTES_MAX};
 use twinsite_model::{CallDigest, DrillId, DrillOutcome, Incarnation, NodeId, RequestId};
 
-pub(super) fn drill_request_to_pb(start: &DrillStartRequest, dry_run: bool) -> pb::BeginDrillRequest {
+pub(super) fn drill_request_to_pb(
+    start: &DrillStartRequest,
+    dry_run: bool,
+) -> pb::BeginDrillRequest {
     pb::BeginDrillRequest {
         name: start.name.clone(),
         person: start.person.clone(),
@@ -17,11 +20,17 @@ pub(super) fn drill_request_to_pb(start: &DrillStartRequest, dry_run: bool) -> p
         within_ms: u64::try_from(start.timeout.as_millis()).unwrap_or(u64::MAX),
         request_id: start.request.as_str().to_owned(),
         dry_run,
-        request_digest: start.request.digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
+        request_digest: start
+            .request
+            .digest
+            .map(|digest| digest.0.to_vec())
+            .unwrap_or_default(),
     }
 }
 
-pub(super) fn drill_request(wire: pb::BeginDrillRequest) -> Result<DrillStartRequest, MalformedMessage> {
+pub(super) fn drill_request(
+    wire: pb::BeginDrillRequest,
+) -> Result<DrillStartRequest, MalformedMessage> {
     if wire.name.len().max(wire.person.len()) > DRILL_TEXT_BYTES_MAX {
         return Err(MalformedMessage("the drill's name or operator is too long"));
     }
@@ -31,7 +40,8 @@ pub(super) fn drill_request(wire: pb::BeginDrillRequest) -> Result<DrillStartReq
         runner: NodeId(wire.runner),
         incarnation: Incarnation(wire.incarnation),
         timeout: Duration::from_millis(wire.within_ms),
-        request: request(wire.request_id)?.with_digest(wire.request_digest.try_into().ok().map(CallDigest)),
+        request: request(wire.request_id)?
+            .with_digest(wire.request_digest.try_into().ok().map(CallDigest)),
     })
 }
 
@@ -57,7 +67,9 @@ pub(super) fn drill_ended(wire: pb::EndDrillRequest) -> Result<EndedDrill, Malfo
         pb::DrillEnd::Failed => DrillOutcome::Failed,
         pb::DrillEnd::Aborted => DrillOutcome::Aborted,
         pb::DrillEnd::Abandoned => DrillOutcome::Abandoned,
-        pb::DrillEnd::Unspecified => return Err(MalformedMessage("the outcome of a drill is missing")),
+        pb::DrillEnd::Unspecified => {
+            return Err(MalformedMessage("the outcome of a drill is missing"));
+        }
     };
     if wire.summary.len() > SUMMARY_BYTES_MAX {
         return Err(MalformedMessage("the summary of a drill is too long"));
@@ -76,25 +88,36 @@ fn request(id: String) -> Result<RequestId, MalformedMessage> {
 }
 
 /// Converts the leader's decision. A lost leadership becomes a call error, so that the caller retries with the new leader.
-pub(super) fn drill_begun_to_pb(begun: Result<u64, ApiError>) -> Result<pb::BeginDrillResponse, Status> {
+pub(super) fn drill_begun_to_pb(
+    begun: Result<u64, ApiError>,
+) -> Result<pb::BeginDrillResponse, Status> {
     let drill = begun.as_ref().ok().copied().unwrap_or_default();
-    Ok(pb::BeginDrillResponse { drill, refused: refused_to_pb(begun.map(drop))? })
+    Ok(pb::BeginDrillResponse {
+        drill,
+        refused: refused_to_pb(begun.map(drop))?,
+    })
 }
 
-pub(super) fn refused_to_pb(answer: Result<(), ApiError>) -> Result<Option<pb::DrillRefused>, Status> {
+pub(super) fn refused_to_pb(
+    answer: Result<(), ApiError>,
+) -> Result<Option<pb::DrillRefused>, Status> {
     match answer {
         Ok(()) => Ok(None),
         Err(error) if error.reason == ErrorReason::NotLeader => {
             Err(Status::failed_precondition(error.message))
         }
-        Err(error) => {
-            Ok(Some(pb::DrillRefused { reason: error.reason.as_str().to_owned(), message: error.message }))
-        }
+        Err(error) => Ok(Some(pb::DrillRefused {
+            reason: error.reason.as_str().to_owned(),
+            message: error.message,
+        })),
     }
 }
 
 pub(super) fn refused(wire: pb::DrillRefused) -> ApiError {
-    let known = ErrorReason::ALL.iter().copied().find(|reason| reason.as_str() == wire.reason);
+    let known = ErrorReason::ALL
+        .iter()
+        .copied()
+        .find(|reason| reason.as_str() == wire.reason);
     ApiError::new(known.unwrap_or(ErrorReason::Refused), wire.message)
 }
 
@@ -144,7 +167,10 @@ mod tests {
 
     #[test]
     fn drill_requests_and_outcomes_round_trip() {
-        assert_eq!(drill_request(drill_request_to_pb(&start_request(), false)), Ok(start_request()));
+        assert_eq!(
+            drill_request(drill_request_to_pb(&start_request(), false)),
+            Ok(start_request())
+        );
         for outcome in DrillOutcome::ALL {
             let ended = EndedDrill {
                 drill: DrillId(9),
@@ -159,15 +185,25 @@ mod tests {
 
     #[test]
     fn oversized_or_missing_fields_are_malformed() {
-        let long = DrillStartRequest { person: "x".repeat(DRILL_TEXT_BYTES_MAX + 1), ..start_request() };
+        let long = DrillStartRequest {
+            person: "x".repeat(DRILL_TEXT_BYTES_MAX + 1),
+            ..start_request()
+        };
         assert!(drill_request(drill_request_to_pb(&long, false)).is_err());
         let mut nameless = drill_request_to_pb(&start_request(), true);
         nameless.request_id.clear();
         assert!(drill_request(nameless).is_err());
-        let end = pb::EndDrillRequest { request_id: "r".to_owned(), ..pb::EndDrillRequest::default() };
+        let end = pb::EndDrillRequest {
+            request_id: "r".to_owned(),
+            ..pb::EndDrillRequest::default()
+        };
         assert!(drill_ended(end.clone()).is_err(), "how it ended is missing");
         let summary = "x".repeat(SUMMARY_BYTES_MAX + 1);
-        let end = pb::EndDrillRequest { end: pb::DrillEnd::Passed.into(), summary, ..end };
+        let end = pb::EndDrillRequest {
+            end: pb::DrillEnd::Passed.into(),
+            summary,
+            ..end
+        };
         assert!(drill_ended(end).is_err());
     }
 

@@ -8,7 +8,10 @@ use twinsite_fuzz::{config, mutated};
 use twinsite_model::NodeId;
 
 const fn token() -> pb::Token {
-    pb::Token { generation: 1, epoch: 7 }
+    pb::Token {
+        generation: 1,
+        epoch: 7,
+    }
 }
 
 fn report() -> Vec<u8> {
@@ -22,10 +25,16 @@ fn report() -> Vec<u8> {
         provider: Some("the key has ended".to_owned()),
         media: Some(pb::ReportedMedia {
             reached: 2,
-            lost: vec![pb::LostMedia { upstream: upstream(), detail: "no answer".to_owned() }],
+            lost: vec![pb::LostMedia {
+                upstream: upstream(),
+                detail: "no answer".to_owned(),
+            }],
         }),
         unable: Some("another program listens on port 80".to_owned()),
-        last_clients: vec![pb::LastClient { port: 443, age_ms: 1_200 }],
+        last_clients: vec![pb::LastClient {
+            port: 443,
+            age_ms: 1_200,
+        }],
         paths: Some(pb::ReportedPaths {
             own: "no-carrier".to_owned(),
             quality: "lossy".to_owned(),
@@ -50,7 +59,10 @@ fn report() -> Vec<u8> {
             healthy: true,
             detail: "answers".to_owned(),
         }],
-        changed_upstreams: vec![pb::ReportedUpstream { upstream: upstream(), ..Default::default() }],
+        changed_upstreams: vec![pb::ReportedUpstream {
+            upstream: upstream(),
+            ..Default::default()
+        }],
         withdrawn_upstreams: vec![upstream()],
         addresses: vec![address],
         announced: vec![announced],
@@ -63,29 +75,55 @@ fn report() -> Vec<u8> {
 
 fn sync_messages() -> Vec<Vec<u8>> {
     use pb::call_roll_request::Piece;
-    let connection =
-        |client: &[u8]| pb::RollConnection { client: client.to_vec(), client_port: 4_711, port: 443 };
-    let change = pb::RollChange { connection: Some(connection(&[192, 0, 2, 7])), open: true };
-    let changes = Piece::Changes(pb::RollChanges { from: 3, changes: vec![change], sum: 9 });
+    let connection = |client: &[u8]| pb::RollConnection {
+        client: client.to_vec(),
+        client_port: 4_711,
+        port: 443,
+    };
+    let change = pb::RollChange {
+        connection: Some(connection(&[192, 0, 2, 7])),
+        open: true,
+    };
+    let changes = Piece::Changes(pb::RollChanges {
+        from: 3,
+        changes: vec![change],
+        sum: 9,
+    });
     let part = Piece::Part(pb::RollPart {
         connections: vec![connection(&[7; 16])],
         last: true,
         ..Default::default()
     });
-    let connection_log =
-        |piece| pb::CallRollRequest { ip: "public".to_owned(), token: Some(token()), piece: Some(piece) };
-    vec![connection_log(changes).encode_to_vec(), connection_log(part).encode_to_vec()]
+    let connection_log = |piece| pb::CallRollRequest {
+        ip: "public".to_owned(),
+        token: Some(token()),
+        piece: Some(piece),
+    };
+    vec![
+        connection_log(changes).encode_to_vec(),
+        connection_log(part).encode_to_vec(),
+    ]
 }
 
 fn pins() -> Vec<u8> {
-    let pin =
-        pb::Pin { room: vec![1; 16], upstream: "gra-meet-1".to_owned(), token: Some(token()), version: 3 };
-    pb::SpreadPinsRequest { pins: vec![pin], connections: Some(pb::ConnectionCounts::default()) }
-        .encode_to_vec()
+    let pin = pb::Pin {
+        room: vec![1; 16],
+        upstream: "gra-meet-1".to_owned(),
+        token: Some(token()),
+        version: 3,
+    };
+    pb::SpreadPinsRequest {
+        pins: vec![pin],
+        connections: Some(pb::ConnectionCounts::default()),
+    }
+    .encode_to_vec()
 }
 
 fn releases() -> Vec<u8> {
-    let more = vec![pb::ReleasedToken { ip: "second".to_owned(), token: Some(token()) }];
+    let more = vec![pb::ReleasedToken {
+        ip: "second".to_owned(),
+        token: Some(token()),
+    }];
     pb::ReleaseRequest {
         ip: "public".to_owned(),
         node: 1,

@@ -18,22 +18,29 @@ pub(super) async fn deliver(
     targets: &LocalTargets,
     request: pb::NotifyRequest,
 ) -> Result<pb::NotifyResponse, Status> {
-    let sender =
-        targets.sender(&request.target).ok_or_else(|| Status::not_found("this node has no such target"))?;
+    let sender = targets
+        .sender(&request.target)
+        .ok_or_else(|| Status::not_found("this node has no such target"))?;
     let message = serde_json::from_str(&request.message_json)
         .map_err(|_| Status::invalid_argument("the notification is malformed"))?;
     let error = sender(Arc::new(message)).await.err();
     let is_temporary = error.as_ref().is_some_and(DeliveryError::retryable);
-    Ok(pb::NotifyResponse { error: error.map(|error| error.to_string()), is_temporary })
+    Ok(pb::NotifyResponse {
+        error: error.map(|error| error.to_string()),
+        is_temporary,
+    })
 }
 
 impl PeerClient {
     /// Returns the keys of a voter's notification targets.
     pub async fn list_targets(&self, of: NodeId) -> Result<Vec<String>, PeerError> {
         let request = pb::ListTargetsRequest {};
-        let response = self.call(of, CallPriority::Ordinary, LIST_TIMEOUT, async |mut client| {
-            client.list_targets(request).await
-        });
+        let response = self.call(
+            of,
+            CallPriority::Ordinary,
+            LIST_TIMEOUT,
+            async |mut client| client.list_targets(request).await,
+        );
         Ok(response.await?.keys)
     }
 
@@ -44,16 +51,28 @@ impl PeerClient {
         target: String,
         message: &Message,
     ) -> Result<(), DeliveryError> {
-        let message_json =
-            serde_json::to_string(message).map_err(|error| DeliveryError::Config(error.to_string()))?;
-        let request = pb::NotifyRequest { target, message_json };
+        let message_json = serde_json::to_string(message)
+            .map_err(|error| DeliveryError::Config(error.to_string()))?;
+        let request = pb::NotifyRequest {
+            target,
+            message_json,
+        };
         let response = self
-            .call(through, CallPriority::Ordinary, NOTIFY_TIMEOUT, async |mut client| {
-                client.notify(request).await
-            })
+            .call(
+                through,
+                CallPriority::Ordinary,
+                NOTIFY_TIMEOUT,
+                async |mut client| client.notify(request).await,
+            )
             .await
             .map_err(|error| DeliveryError::Later(error.to_string()))?;
-        let kind = if response.is_temporary { DeliveryError::Later } else { DeliveryError::Refused };
-        response.error.map_or(Ok(()), |error| Err(kind(format!("at another node: {error}"))))
+        let kind = if response.is_temporary {
+            DeliveryError::Later
+        } else {
+            DeliveryError::Refused
+        };
+        response.error.map_or(Ok(()), |error| {
+            Err(kind(format!("at another node: {error}")))
+        })
     }
 }

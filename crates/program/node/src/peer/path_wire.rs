@@ -12,12 +12,21 @@ use twinsite_model::NodeId;
 const GOOD: &str = "good";
 
 pub(super) fn faults_to_pb<M: FromIterator<(String, String)>>(faults: NodeFaults) -> M {
-    faults.into_iter().map(|(kind, why)| (kind.as_str().to_owned(), why)).collect()
+    faults
+        .into_iter()
+        .map(|(kind, why)| (kind.as_str().to_owned(), why))
+        .collect()
 }
 
 pub(super) fn faults(m: impl IntoIterator<Item = (String, String)>) -> NodeFaults {
-    let kind = |name: &str| FaultKind::ALL.into_iter().find(|kind| kind.as_str() == name);
-    m.into_iter().filter_map(|(name, why)| Some((kind(&name)?, bounded(&why)))).collect()
+    let kind = |name: &str| {
+        FaultKind::ALL
+            .into_iter()
+            .find(|kind| kind.as_str() == name)
+    };
+    m.into_iter()
+        .filter_map(|(name, why)| Some((kind(&name)?, bounded(&why))))
+        .collect()
 }
 
 pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
@@ -26,24 +35,40 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
         PathView::Good => (GOOD, ""),
         PathView::Broken { fault, why } => (fault.as_str(), why.as_str()),
     };
-    let ObserverView { beyond_router, has_reached, quality, candidates, candidate_ports, ports, silent_for } =
-        &view.observer;
+    let ObserverView {
+        beyond_router,
+        has_reached,
+        quality,
+        candidates,
+        candidate_ports,
+        ports,
+        silent_for,
+    } = &view.observer;
     let probed = |candidate, port: u16, quality: PathQuality| pb::ProbedPort {
         candidate,
         port: port.into(),
         quality: quality.as_str().to_owned(),
     };
-    let of_candidates = candidate_ports.iter().map(|((node, port), it)| probed(Some(node.0), *port, *it));
+    let of_candidates = candidate_ports
+        .iter()
+        .map(|((node, port), it)| probed(Some(node.0), *port, *it));
     pb::ReportedPaths {
         own: own.to_owned(),
         why: why.to_owned(),
         beyond_router: *beyond_router,
         has_reached: *has_reached,
         quality: quality.as_str().to_owned(),
-        candidates: candidates.iter().map(|(node, quality)| (node.0, quality.as_str().to_owned())).collect(),
+        candidates: candidates
+            .iter()
+            .map(|(node, quality)| (node.0, quality.as_str().to_owned()))
+            .collect(),
         last_routed_clients: clients_to_pb(&view.last_routed_clients),
         last_traffic: clients_to_pb(&view.last_traffic),
-        ports: ports.iter().map(|(port, it)| probed(None, *port, *it)).chain(of_candidates).collect(),
+        ports: ports
+            .iter()
+            .map(|(port, it)| probed(None, *port, *it))
+            .chain(of_candidates)
+            .collect(),
         silent_for_ms: silent_for.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
     }
 }
@@ -54,36 +79,61 @@ pub(super) fn with_paths(
     m: Option<pb::ReportedPaths>,
 ) -> Result<FloatingIpView, MalformedMessage> {
     let Some(m) = m else {
-        return Ok(FloatingIpView { last_routed_clients: view.last_clients.clone(), ..view });
+        return Ok(FloatingIpView {
+            last_routed_clients: view.last_clients.clone(),
+            ..view
+        });
     };
     if m.candidates.len().max(m.ports.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
-    let path = match PathFault::ALL.into_iter().find(|fault| fault.as_str() == m.own) {
-        Some(fault) => PathView::Broken { fault, why: bounded(&m.why) },
+    let path = match PathFault::ALL
+        .into_iter()
+        .find(|fault| fault.as_str() == m.own)
+    {
+        Some(fault) => PathView::Broken {
+            fault,
+            why: bounded(&m.why),
+        },
         None if m.own == GOOD => PathView::Good,
         None => PathView::Unknown,
     };
     let quality = |name: &str| {
-        PathQuality::ALL.into_iter().find(|quality| quality.as_str() == name).unwrap_or_default()
+        PathQuality::ALL
+            .into_iter()
+            .find(|quality| quality.as_str() == name)
+            .unwrap_or_default()
     };
     let mut observer = ObserverView {
         beyond_router: m.beyond_router,
         has_reached: m.has_reached,
         quality: quality(&m.quality),
-        candidates: m.candidates.iter().map(|(node, name)| (NodeId(*node), quality(name))).collect(),
+        candidates: m
+            .candidates
+            .iter()
+            .map(|(node, name)| (NodeId(*node), quality(name)))
+            .collect(),
         silent_for: m.silent_for_ms.map(Duration::from_millis),
         ..ObserverView::default()
     };
     for probed in &m.ports {
         let (port, result) = (port_number(probed.port)?, quality(&probed.quality));
         match probed.candidate {
-            Some(node) => observer.candidate_ports.insert((NodeId(node), port), result),
+            Some(node) => observer
+                .candidate_ports
+                .insert((NodeId(node), port), result),
             None => observer.ports.insert(port, result),
         };
     }
-    let (last_routed_clients, last_traffic) = (clients(&m.last_routed_clients)?, clients(&m.last_traffic)?);
-    Ok(FloatingIpView { last_routed_clients, last_traffic, path, observer, ..view })
+    let (last_routed_clients, last_traffic) =
+        (clients(&m.last_routed_clients)?, clients(&m.last_traffic)?);
+    Ok(FloatingIpView {
+        last_routed_clients,
+        last_traffic,
+        path,
+        observer,
+        ..view
+    })
 }
 
 pub(super) fn clients_to_pb(ages: &BTreeMap<u16, Duration>) -> Vec<pb::LastClient> {
@@ -95,7 +145,14 @@ pub(super) fn clients_to_pb(ages: &BTreeMap<u16, Duration>) -> Vec<pb::LastClien
 }
 
 pub(super) fn clients(m: &[pb::LastClient]) -> Result<BTreeMap<u16, Duration>, MalformedMessage> {
-    m.iter().map(|client| Ok((port_number(client.port)?, Duration::from_millis(client.age_ms)))).collect()
+    m.iter()
+        .map(|client| {
+            Ok((
+                port_number(client.port)?,
+                Duration::from_millis(client.age_ms),
+            ))
+        })
+        .collect()
 }
 
 pub(super) fn port_number(number: u32) -> Result<u16, MalformedMessage> {
@@ -111,7 +168,10 @@ mod tests {
         for (fault, quality) in PathFault::ALL.into_iter().cycle().zip(PathQuality::ALL) {
             let candidates = [(NodeId(3), quality)].into();
             let view = FloatingIpView {
-                path: PathView::Broken { fault, why: "eth0 has no carrier".to_owned() },
+                path: PathView::Broken {
+                    fault,
+                    why: "eth0 has no carrier".to_owned(),
+                },
                 observer: ObserverView {
                     beyond_router: Some(true),
                     has_reached: true,
@@ -125,16 +185,25 @@ mod tests {
                 last_routed_clients: [(443, Duration::from_millis(7))].into(),
                 ..FloatingIpView::default()
             };
-            assert_eq!(with_paths(FloatingIpView::default(), Some(paths_to_pb(&view))), Ok(view));
+            assert_eq!(
+                with_paths(FloatingIpView::default(), Some(paths_to_pb(&view))),
+                Ok(view)
+            );
         }
     }
 
     #[test]
     fn the_clients_of_an_older_node_count_as_routed() {
         let last_clients = BTreeMap::from([(443, Duration::ZERO)]);
-        let view = FloatingIpView { last_clients: last_clients.clone(), ..FloatingIpView::default() };
+        let view = FloatingIpView {
+            last_clients: last_clients.clone(),
+            ..FloatingIpView::default()
+        };
         let view = with_paths(view, None).unwrap();
-        assert_eq!((view.path, view.last_routed_clients), (PathView::Unknown, last_clients));
+        assert_eq!(
+            (view.path, view.last_routed_clients),
+            (PathView::Unknown, last_clients)
+        );
     }
 
     #[test]

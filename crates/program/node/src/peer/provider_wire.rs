@@ -27,20 +27,37 @@ pub(super) fn routing(m: pb::ReportedRouting, reporter: NodeId) -> RoutingView {
         after: ProviderCallId(m.after),
         by: if m.by == 0 { reporter } else { NodeId(m.by) },
         age: Duration::from_nanos(m.age_ns),
-        lifetime: if m.lifetime_ns == 0 { UNSTATED_LIFETIME } else { Duration::from_nanos(m.lifetime_ns) },
+        lifetime: if m.lifetime_ns == 0 {
+            UNSTATED_LIFETIME
+        } else {
+            Duration::from_nanos(m.lifetime_ns)
+        },
     }
 }
 
 pub(super) fn requests_to_pb(log: RequestLog) -> pb::ProviderRequests {
-    let count = |(RequestSlot { budget, expires, sender }, count)| pb::ProviderRequestCount {
+    let count = |(
+        RequestSlot {
+            budget,
+            expires,
+            sender,
+        },
+        count,
+    )| pb::ProviderRequestCount {
         budget,
         sender,
         expires_ms: expires.0,
         count,
     };
-    let mut m =
-        pb::ProviderRequests { counts: log.counts.into_iter().map(count).collect(), ..Default::default() };
-    m.pauses_ms.extend(log.pauses.into_iter().map(|(budget, until)| (budget, until.0)));
+    let mut m = pb::ProviderRequests {
+        counts: log.counts.into_iter().map(count).collect(),
+        ..Default::default()
+    };
+    m.pauses_ms.extend(
+        log.pauses
+            .into_iter()
+            .map(|(budget, until)| (budget, until.0)),
+    );
     m
 }
 
@@ -69,7 +86,11 @@ mod tests {
 
     #[test]
     fn routings_and_request_logs_survive_the_wire() {
-        let older_node = pb::ReportedRouting { to: Some(2), after: 7, ..Default::default() };
+        let older_node = pb::ReportedRouting {
+            to: Some(2),
+            after: 7,
+            ..Default::default()
+        };
         let view = routing(older_node, NodeId(3)).older_by(Duration::from_secs(4));
         assert!(view.by == NodeId(3) && view.is_current());
         assert_eq!(routing(routing_to_pb(view.clone()), NodeId(9)), view);

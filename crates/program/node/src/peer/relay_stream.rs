@@ -15,7 +15,13 @@ const FRAME_BYTES_MAX: usize = 32 << 20;
 
 /// Returns a channel whose messages pass this stream. The stream closes with the channel.
 pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> RelayChannel {
-    let (own, RelayChannel { sender, mut receiver }) = RelayChannel::pair();
+    let (
+        own,
+        RelayChannel {
+            sender,
+            mut receiver,
+        },
+    ) = RelayChannel::pair();
     let (mut reader, mut writer) = tokio::io::split(stream);
     tokio::spawn(async move {
         let read = async {
@@ -36,9 +42,19 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
         };
         tracing::debug!(?ended, "relay link closed");
         if ended.is_err_and(|error| {
-            matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted)
+            matches!(
+                error.kind(),
+                io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted
+            )
         }) {
-            drop(sender.send(RelayMessage { is_reset: true, ..RelayMessage::default() }).await);
+            drop(
+                sender
+                    .send(RelayMessage {
+                        is_reset: true,
+                        ..RelayMessage::default()
+                    })
+                    .await,
+            );
         }
     });
     own
@@ -56,8 +72,16 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
 
 /// Returns the message after its length.
 fn encode(message: RelayMessage) -> Vec<u8> {
-    let RelayMessage { changes, version, status, packets, ice_checks, received_bytes, delivers, is_reset: _ } =
-        message;
+    let RelayMessage {
+        changes,
+        version,
+        status,
+        packets,
+        ice_checks,
+        received_bytes,
+        delivers,
+        is_reset: _,
+    } = message;
     let changes = changes.into_iter().map(|(flow, change)| pb::RelayChange {
         address: wire::address_to_pb(flow.address),
         connection: Some(wire::connection_to_pb(flow.tuple)),
@@ -69,11 +93,13 @@ fn encode(message: RelayMessage) -> Vec<u8> {
         held: status.held.into_iter().map(wire::address_to_pb).collect(),
         retiring: status.is_retiring,
     });
-    let ice_checks = ice_checks.into_iter().map(|IceCheck { flow, request }| pb::RelayIceCheck {
-        address: wire::address_to_pb(flow.address),
-        connection: Some(wire::connection_to_pb(flow.tuple)),
-        request,
-    });
+    let ice_checks = ice_checks
+        .into_iter()
+        .map(|IceCheck { flow, request }| pb::RelayIceCheck {
+            address: wire::address_to_pb(flow.address),
+            connection: Some(wire::connection_to_pb(flow.tuple)),
+            request,
+        });
     let frame = pb::RelayFrame {
         changes: changes.collect(),
         version,
@@ -101,20 +127,39 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         received_bytes,
         keeper_delivers,
         owner_delivers,
-    } = pb::RelayFrame::decode(frame).map_err(|_| MalformedMessage("not a message of the relay"))?;
+    } = pb::RelayFrame::decode(frame)
+        .map_err(|_| MalformedMessage("not a message of the relay"))?;
     let changes = changes.into_iter().map(|m| {
         let flow = flow(&m.address, m.connection)?;
-        let end = if m.aborted { FlowChange::Aborted } else { FlowChange::Closed };
+        let end = if m.aborted {
+            FlowChange::Aborted
+        } else {
+            FlowChange::Closed
+        };
         Ok((flow, if m.removed { end } else { FlowChange::Added }))
     });
     let status = status.map(|m| {
-        let held = m.held.iter().map(|address| wire::address(address)).collect::<Result<_, _>>()?;
-        Ok(ForwarderStatus { confirmed: m.confirmed, held, is_retiring: m.retiring })
+        let held = m
+            .held
+            .iter()
+            .map(|address| wire::address(address))
+            .collect::<Result<_, _>>()?;
+        Ok(ForwarderStatus {
+            confirmed: m.confirmed,
+            held,
+            is_retiring: m.retiring,
+        })
     });
-    let ice_checks = ice_checks
-        .into_iter()
-        .map(|m| Ok(IceCheck { flow: flow(&m.address, m.connection)?, request: m.request }));
-    let delivers = [(RelayEnd::Keeper, keeper_delivers), (RelayEnd::Owner, owner_delivers)];
+    let ice_checks = ice_checks.into_iter().map(|m| {
+        Ok(IceCheck {
+            flow: flow(&m.address, m.connection)?,
+            request: m.request,
+        })
+    });
+    let delivers = [
+        (RelayEnd::Keeper, keeper_delivers),
+        (RelayEnd::Owner, owner_delivers),
+    ];
     Ok(RelayMessage {
         changes: changes.collect::<Result<_, _>>()?,
         version,
@@ -123,12 +168,18 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         ice_checks: ice_checks.collect::<Result<_, _>>()?,
         received_bytes,
         is_reset: false,
-        delivers: delivers.into_iter().filter_map(|(end, delivers)| Some((end, delivers?))).collect(),
+        delivers: delivers
+            .into_iter()
+            .filter_map(|(end, delivers)| Some((end, delivers?)))
+            .collect(),
     })
 }
 
 fn flow(address: &[u8], connection: Option<pb::RollConnection>) -> Result<Flow, MalformedMessage> {
-    Ok(Flow { address: wire::address(address)?, tuple: wire::connection(connection.unwrap_or_default())? })
+    Ok(Flow {
+        address: wire::address(address)?,
+        tuple: wire::connection(connection.unwrap_or_default())?,
+    })
 }
 
 #[cfg(test)]
@@ -137,15 +188,25 @@ mod tests {
     use proptest::prelude::*;
 
     fn sample() -> RelayMessage {
-        let flow = Flow::new("[2001:db8::9]:5000".parse().unwrap(), "[2001:db8::1]:443".parse().unwrap());
+        let flow = Flow::new(
+            "[2001:db8::9]:5000".parse().unwrap(),
+            "[2001:db8::1]:443".parse().unwrap(),
+        );
         RelayMessage {
             changes: [FlowChange::Added, FlowChange::Closed, FlowChange::Aborted]
                 .map(|change| (flow, change))
                 .into(),
             version: Some(0),
-            status: Some(ForwarderStatus { confirmed: 7, held: [flow.address].into(), is_retiring: true }),
+            status: Some(ForwarderStatus {
+                confirmed: 7,
+                held: [flow.address].into(),
+                is_retiring: true,
+            }),
             packets: vec![vec![1, 2], vec![]],
-            ice_checks: vec![IceCheck { flow, request: vec![0, 1] }],
+            ice_checks: vec![IceCheck {
+                flow,
+                request: vec![0, 1],
+            }],
             received_bytes: Some(0),
             is_reset: false,
             delivers: [(RelayEnd::Keeper, false), (RelayEnd::Owner, true)].into(),

@@ -1,6 +1,8 @@
 //! Converts reports and their answers to and from protobuf. Incoming values are checked and bounded.
 
-use super::path_wire::{clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths};
+use super::path_wire::{
+    clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths,
+};
 use super::pb;
 use super::provider_wire::{requests, requests_to_pb, routing, routing_to_pb};
 use super::wire::{
@@ -14,13 +16,13 @@ use twinsite_controller::report::{
     RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress,
 };
 use twinsite_controller::{
-    Alarm, AnnouncedView, CertificateView, EndpointView, FloatingIpView, HealthDigest, LoadView, MediaView,
-    NodeReport, OutsideView, ProviderDigest, ProviderView, QuorumGap, RedisRole, RedisServerView, RedisView,
-    StoreView, UpstreamView, VoteChanges,
+    Alarm, AnnouncedView, CertificateView, EndpointView, FloatingIpView, HealthDigest, LoadView,
+    MediaView, NodeReport, OutsideView, ProviderDigest, ProviderView, QuorumGap, RedisRole,
+    RedisServerView, RedisView, StoreView, UpstreamView, VoteChanges,
 };
 use twinsite_model::{
-    FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId, ProviderCallOutcome,
-    RedisIncarnation, Revision, WallTime,
+    FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId,
+    ProviderCallOutcome, RedisIncarnation, Revision, WallTime,
 };
 
 pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
@@ -36,12 +38,18 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         age_ms: u32::try_from(view.age.as_millis()).unwrap_or(u32::MAX),
     };
     let VoteChanges { votes, withdrawn } = *report.vote_changes;
-    let addresses = report.floating_ips.into_iter().map(|(ip, view)| address_to_pb(&ip, view));
-    let announced = report.announced.into_iter().map(|view| pb::ReportedAnnouncement {
-        upstream: view.upstream.to_string(),
-        address: view.address.to_string(),
-        token: Some(token_to_pb(view.token)),
-    });
+    let addresses = report
+        .floating_ips
+        .into_iter()
+        .map(|(ip, view)| address_to_pb(&ip, view));
+    let announced = report
+        .announced
+        .into_iter()
+        .map(|view| pb::ReportedAnnouncement {
+            upstream: view.upstream.to_string(),
+            address: view.address.to_string(),
+            token: Some(token_to_pb(view.token)),
+        });
     pb::ReportRequest {
         node: report.node.0,
         incarnation: report.incarnation.0,
@@ -63,10 +71,17 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         unannounced: report
             .unannounced
             .into_iter()
-            .map(|(upstream, text)| pb::UnannouncedInstance { upstream: upstream.to_string(), text })
+            .map(|(upstream, text)| pb::UnannouncedInstance {
+                upstream: upstream.to_string(),
+                text,
+            })
             .collect(),
         site_reachable: report.site_reachable,
-        rooms_in_use: report.rooms_in_use.iter().map(|room| room.0.to_vec()).collect(),
+        rooms_in_use: report
+            .rooms_in_use
+            .iter()
+            .map(|room| room.0.to_vec())
+            .collect(),
         rooms: report.load.rooms,
         tunnels: report.load.tunnels,
         streams: report.load.streams,
@@ -82,11 +97,13 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         }),
         faults: faults_to_pb(report.faults),
         redis: Some(redis_to_pb(report.redis)),
-        certificate: report.certificate.map(|certificate| pb::ReportedCertificate {
-            serial: certificate.serial.to_string(),
-            ends_ms: certificate.ends.0,
-            authority_ends_ms: certificate.authority_ends.0,
-        }),
+        certificate: report
+            .certificate
+            .map(|certificate| pb::ReportedCertificate {
+                serial: certificate.serial.to_string(),
+                ends_ms: certificate.ends.0,
+                authority_ends_ms: certificate.authority_ends.0,
+            }),
         provider_requests: Some(requests_to_pb(*report.provider_requests)),
     }
 }
@@ -95,8 +112,12 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
     let paths = Some(paths_to_pb(&view));
     let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
         None => (None, None, None, None),
-        Some(OutsideView::Answered { node, token }) => (Some(node.0), Some(token_to_pb(token)), None, None),
-        Some(OutsideView::Silent { port, detail }) => (None, None, Some(detail), port.map(u32::from)),
+        Some(OutsideView::Answered { node, token }) => {
+            (Some(node.0), Some(token_to_pb(token)), None, None)
+        }
+        Some(OutsideView::Silent { port, detail }) => {
+            (None, None, Some(detail), port.map(u32::from))
+        }
     };
     pb::ReportedAddress {
         ip: ip.to_string(),
@@ -109,7 +130,9 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
         errand: view.call.map_or(0, |(call, _)| call.0),
         errand_end: view
             .call
-            .map_or(pb::ReportedErrandEnd::Unspecified, |(_, end)| call_outcome_to_pb(end))
+            .map_or(pb::ReportedErrandEnd::Unspecified, |(_, end)| {
+                call_outcome_to_pb(end)
+            })
             .into(),
         stranger: view.foreign_host.map(|hardware| hardware.0.to_vec()),
         provider: view.provider.map(|provider| match provider {
@@ -121,7 +144,10 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
             lost: media
                 .lost
                 .into_iter()
-                .map(|(upstream, detail)| pb::LostMedia { upstream: upstream.to_string(), detail })
+                .map(|(upstream, detail)| pb::LostMedia {
+                    upstream: upstream.to_string(),
+                    detail,
+                })
                 .collect(),
         }),
         unable: view.unable,
@@ -141,7 +167,15 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
             RedisRole::Primary { replicas } => (Some(replicas), false),
             RedisRole::Replica { linked } => (None, linked),
         };
-        let RedisServerView { incarnation, offset, keys, age, silence, condition, .. } = server;
+        let RedisServerView {
+            incarnation,
+            offset,
+            keys,
+            age,
+            silence,
+            condition,
+            ..
+        } = server;
         let (age_ns, silence_ns) = (nanos(age), silence.map(nanos));
         pb::ReportedRedisServer {
             life: incarnation.0,
@@ -154,8 +188,12 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
             disk_failing_ns: condition.disk_failing.map(nanos),
             memory_low: condition.memory == RedisMemory::Low,
             memory_exhausted: condition.memory == RedisMemory::Exhausted,
-            progress_token: condition.progress.map(|progress| token_to_pb(progress.token)),
-            behind_ns: condition.progress.map_or(0, |progress| nanos(progress.behind)),
+            progress_token: condition
+                .progress
+                .map(|progress| token_to_pb(progress.token)),
+            behind_ns: condition
+                .progress
+                .map_or(0, |progress| nanos(progress.behind)),
         }
     });
     let access = view.access.into_iter().map(|(node, access)| {
@@ -165,7 +203,11 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
                 (Some(nanos(lasted)), cause == RedisAccessFailure::Login)
             }
         };
-        pb::ReportedRedisAccess { node: node.0, failing_ns, login_failed }
+        pb::ReportedRedisAccess {
+            node: node.0,
+            failing_ns,
+            login_failed,
+        }
     });
     pb::ReportedRedis {
         endpoint: view.endpoint != EndpointView::None,
@@ -189,7 +231,9 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         incarnation: RedisIncarnation(server.life),
         part: match server.replicas {
             Some(replicas) => RedisRole::Primary { replicas },
-            None => RedisRole::Replica { linked: server.linked },
+            None => RedisRole::Replica {
+                linked: server.linked,
+            },
         },
         offset: server.offset,
         keys: server.keys,
@@ -209,10 +253,19 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         },
     });
     let access = m.access.into_iter().map(|probe| {
-        let cause =
-            if probe.login_failed { RedisAccessFailure::Login } else { RedisAccessFailure::Connection };
-        let failed = |lasted| RedisAccess::Failed { cause, lasted: Duration::from_nanos(lasted) };
-        (NodeId(probe.node), probe.failing_ns.map_or(RedisAccess::Reached, failed))
+        let cause = if probe.login_failed {
+            RedisAccessFailure::Login
+        } else {
+            RedisAccessFailure::Connection
+        };
+        let failed = |lasted| RedisAccess::Failed {
+            cause,
+            lasted: Duration::from_nanos(lasted),
+        };
+        (
+            NodeId(probe.node),
+            probe.failing_ns.map_or(RedisAccess::Reached, failed),
+        )
     });
     RedisView {
         endpoint,
@@ -246,18 +299,43 @@ const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome>
 }
 
 pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
-    let ProviderDigest { routes, views, requests } = heard.providers;
+    let ProviderDigest {
+        routes,
+        views,
+        requests,
+    } = heard.providers;
     let mut m = pb::ReportResponse {
         leads: heard.leads,
         has_quorum: heard.quorum_age.is_some(),
-        quorum_age_ms: heard.quorum_age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        quorum_age_ms: heard
+            .quorum_age
+            .map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         ..pb::ReportResponse::default()
     };
-    m.routes.extend(routes.into_iter().map(|(ip, node)| (ip.to_string(), node.0)));
-    m.routings.extend(views.into_iter().map(|(ip, view)| (ip.to_string(), routing_to_pb(view))));
+    m.routes.extend(
+        routes
+            .into_iter()
+            .map(|(ip, node)| (ip.to_string(), node.0)),
+    );
+    m.routings.extend(
+        views
+            .into_iter()
+            .map(|(ip, view)| (ip.to_string(), routing_to_pb(view))),
+    );
     m.provider_requests = Some(requests_to_pb(requests));
-    m.unreached = heard.health.unreached.iter().map(ToString::to_string).collect();
-    m.alarms.extend(heard.health.alarms.into_iter().map(|(name, count)| (name.to_owned(), count)));
+    m.unreached = heard
+        .health
+        .unreached
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    m.alarms.extend(
+        heard
+            .health
+            .alarms
+            .into_iter()
+            .map(|(name, count)| (name.to_owned(), count)),
+    );
     m
 }
 
@@ -265,22 +343,35 @@ pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMe
     if m.routes.len().max(m.routings.len()).max(m.unreached.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
-    let mut providers =
-        ProviderDigest { requests: requests(m.provider_requests)?, ..ProviderDigest::default() };
+    let mut providers = ProviderDigest {
+        requests: requests(m.provider_requests)?,
+        ..ProviderDigest::default()
+    };
     for (ip, node) in m.routes {
         providers.routes.insert(ip_name(ip)?, NodeId(node));
     }
     for (ip, view) in m.routings {
-        providers.views.insert(ip_name(ip)?, routing(view, NodeId(0)));
+        providers
+            .views
+            .insert(ip_name(ip)?, routing(view, NodeId(0)));
     }
     let health = HealthDigest {
-        unreached: m.unreached.into_iter().map(ip_name).collect::<Result<_, _>>()?,
-        alarms: Alarm::NAMES.into_iter().filter_map(|name| Some((name, *m.alarms.get(name)?))).collect(),
+        unreached: m
+            .unreached
+            .into_iter()
+            .map(ip_name)
+            .collect::<Result<_, _>>()?,
+        alarms: Alarm::NAMES
+            .into_iter()
+            .filter_map(|name| Some((name, *m.alarms.get(name)?)))
+            .collect(),
     };
     Ok(ReportAck {
         health,
         leads: m.leads,
-        quorum_age: m.has_quorum.then_some(Duration::from_millis(m.quorum_age_ms)),
+        quorum_age: m
+            .has_quorum
+            .then_some(Duration::from_millis(m.quorum_age_ms)),
         providers,
     })
 }
@@ -302,9 +393,9 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
     let store = match m.store() {
         pb::StoreState::Embedded => StoreView::Embedded,
         pb::StoreState::Reachable => StoreView::Reachable,
-        pb::StoreState::Unreachable | pb::StoreState::Unspecified => {
-            StoreView::Unreachable { detail: m.store_detail.clone() }
-        }
+        pb::StoreState::Unreachable | pb::StoreState::Unspecified => StoreView::Unreachable {
+            detail: m.store_detail.clone(),
+        },
     };
     let upstream = |view: pb::ReportedUpstream| {
         let upstream = upstream_name(view.upstream)?;
@@ -315,11 +406,18 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
             age: Duration::from_millis(view.age_ms.into()),
         })
     };
-    let upstreams: Vec<_> = m.upstreams.into_iter().map(upstream).collect::<Result<_, MalformedMessage>>()?;
+    let upstreams: Vec<_> = m
+        .upstreams
+        .into_iter()
+        .map(upstream)
+        .collect::<Result<_, MalformedMessage>>()?;
     let announcement = |view: pb::ReportedAnnouncement| {
         Ok(AnnouncedView {
             upstream: upstream_name(view.upstream)?,
-            address: view.address.parse().map_err(|_| MalformedMessage("not an IP address"))?,
+            address: view
+                .address
+                .parse()
+                .map_err(|_| MalformedMessage("not an IP address"))?,
             token: required_token(view.token)?,
         })
     };
@@ -340,20 +438,41 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
         peers_heard: m.peers_heard.into_iter().map(NodeId).collect(),
         upstreams: m.has_upstreams.then_some(upstreams),
         vote_changes: Box::new(VoteChanges {
-            votes: m.changed_upstreams.into_iter().map(upstream).collect::<Result<_, MalformedMessage>>()?,
-            withdrawn: m.withdrawn_upstreams.into_iter().map(upstream_name).collect::<Result<_, _>>()?,
+            votes: m
+                .changed_upstreams
+                .into_iter()
+                .map(upstream)
+                .collect::<Result<_, MalformedMessage>>()?,
+            withdrawn: m
+                .withdrawn_upstreams
+                .into_iter()
+                .map(upstream_name)
+                .collect::<Result<_, _>>()?,
         }),
         floating_ips: m
             .addresses
             .into_iter()
             .map(|view| address(view, NodeId(m.node)))
             .collect::<Result<_, _>>()?,
-        announced: m.announced.into_iter().map(announcement).collect::<Result<_, MalformedMessage>>()?,
-        rooms_in_use: m.rooms_in_use.iter().map(|key| room(key)).collect::<Result<_, _>>()?,
+        announced: m
+            .announced
+            .into_iter()
+            .map(announcement)
+            .collect::<Result<_, MalformedMessage>>()?,
+        rooms_in_use: m
+            .rooms_in_use
+            .iter()
+            .map(|key| room(key))
+            .collect::<Result<_, _>>()?,
         unannounced: m
             .unannounced
             .into_iter()
-            .map(|instance| Ok((upstream_name(instance.upstream)?, instance.text.as_deref().map(bounded))))
+            .map(|instance| {
+                Ok((
+                    upstream_name(instance.upstream)?,
+                    instance.text.as_deref().map(bounded),
+                ))
+            })
             .collect::<Result<_, MalformedMessage>>()?,
         site_reachable: m.site_reachable,
         load: LoadView {
@@ -376,7 +495,10 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
 
 fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, MalformedMessage> {
     Ok(CertificateView {
-        serial: m.serial.parse().map_err(|_| MalformedMessage("not a serial number"))?,
+        serial: m
+            .serial
+            .parse()
+            .map_err(|_| MalformedMessage("not a serial number"))?,
         ends: WallTime(m.ends_ms),
         authority_ends: WallTime(m.authority_ends_ms),
     })
@@ -388,10 +510,14 @@ fn address(
 ) -> Result<(FloatingIpName, FloatingIpView), MalformedMessage> {
     let ended = call_outcome(m.errand_end());
     let outside = match (m.outside_node, m.outside_token, m.outside_silent) {
-        (Some(node), Some(seen), _) => Some(OutsideView::Answered { node: NodeId(node), token: token(seen) }),
-        (_, _, Some(detail)) => {
-            Some(OutsideView::Silent { port: m.silent_port.map(port_number).transpose()?, detail })
-        }
+        (Some(node), Some(seen), _) => Some(OutsideView::Answered {
+            node: NodeId(node),
+            token: token(seen),
+        }),
+        (_, _, Some(detail)) => Some(OutsideView::Silent {
+            port: m.silent_port.map(port_number).transpose()?,
+            detail,
+        }),
         _ => None,
     };
     let view = FloatingIpView {
@@ -400,9 +526,13 @@ fn address(
         routing: m.routing.map(|seen| routing(seen, reporter)),
         call: ended.map(|end| (ProviderCallId(m.errand), end)),
         outside,
-        provider: m
-            .provider
-            .map(|why| if why.is_empty() { ProviderView::Able } else { ProviderView::Unable { why } }),
+        provider: m.provider.map(|why| {
+            if why.is_empty() {
+                ProviderView::Able
+            } else {
+                ProviderView::Unable { why }
+            }
+        }),
         foreign_host: m.stranger.map(hardware).transpose()?,
         media: m.media.map(media).transpose()?,
         unable: m.unable.as_deref().map(bounded),
@@ -420,9 +550,15 @@ fn media(m: pb::ReportedMedia) -> Result<MediaView, MalformedMessage> {
         let detail = lost.detail.chars().take(DETAIL_LENGTH_MAX).collect();
         Ok((upstream_name(lost.upstream)?, detail))
     });
-    Ok(MediaView { reached: m.reached, lost: lost.collect::<Result<_, MalformedMessage>>()? })
+    Ok(MediaView {
+        reached: m.reached,
+        lost: lost.collect::<Result<_, MalformedMessage>>()?,
+    })
 }
 
 fn hardware(bytes: Vec<u8>) -> Result<HardwareAddress, MalformedMessage> {
-    bytes.try_into().map(HardwareAddress).map_err(|_| MalformedMessage("a hardware address has six bytes"))
+    bytes
+        .try_into()
+        .map(HardwareAddress)
+        .map_err(|_| MalformedMessage("a hardware address has six bytes"))
 }

@@ -43,14 +43,20 @@ pub struct PeerServerDeps {
 
 /// Creates the service for the peer server.
 pub fn serve(local: PeerServerDeps) -> NodeServiceServer<NodePeerService> {
-    NodeServiceServer::new(NodePeerService { local, known: PeerIdentityCache::new() })
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    NodeServiceServer::new(NodePeerService {
+        local,
+        known: PeerIdentityCache::new(),
+    })
+    .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Whether the embedded session store may propose this command through another node.
 fn is_session_command(command: &Command) -> bool {
-    matches!(command, Command::PinRoom { .. } | Command::TouchRooms { .. } | Command::ExpireRooms { .. })
+    matches!(
+        command,
+        Command::PinRoom { .. } | Command::TouchRooms { .. } | Command::ExpireRooms { .. }
+    )
 }
 
 /// Whether a serving node may propose this command through the leader.
@@ -75,16 +81,25 @@ impl NodePeerService {
     /// Returns the node named in the caller's certificate, which must belong to this cluster.
     fn certified<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let certificates = request.peer_certs();
-        match self.known.identify(certificates.as_deref().map(Vec::as_slice)) {
+        match self
+            .known
+            .identify(certificates.as_deref().map(Vec::as_slice))
+        {
             Ok(identity) if identity.cluster == self.local.cluster => Ok(identity.node),
-            _ => Err(Status::permission_denied("the certificate names no node of this cluster")),
+            _ => Err(Status::permission_denied(
+                "the certificate names no node of this cluster",
+            )),
         }
     }
 
     /// Returns the calling node, which must be a current member of the cluster.
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.certified(request)?;
-        check_member(caller, self.raft().is_retired(caller), self.local.request_handler.peers.knows(caller))?;
+        check_member(
+            caller,
+            self.raft().is_retired(caller),
+            self.local.request_handler.peers.knows(caller),
+        )?;
         super::caller_header::check(&self.raft().inbound(), caller, request.metadata())?;
         Ok(caller)
     }
@@ -92,7 +107,11 @@ impl NodePeerService {
     /// Returns the calling node, which must not be a witness.
     fn serving_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let (caller, state) = (self.caller(request)?, self.raft().state());
-        let node = state.spec.as_ref().and_then(|spec| spec.node(caller)).filter(|node| node.kind.serves());
+        let node = state
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.node(caller))
+            .filter(|node| node.kind.serves());
         node.map(|node| node.id)
             .ok_or_else(|| Status::permission_denied("only a serving node may make this call"))
     }
@@ -100,8 +119,13 @@ impl NodePeerService {
     /// Rejects a caller that can never lead.
     fn check_voter<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let (caller, state) = (self.caller(request)?, self.raft().state());
-        let node = state.spec.as_ref().and_then(|spec| spec.node(caller)).filter(|node| node.kind.votes());
-        node.map(drop).ok_or_else(|| Status::permission_denied("only a voter may make this call"))
+        let node = state
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.node(caller))
+            .filter(|node| node.kind.votes());
+        node.map(drop)
+            .ok_or_else(|| Status::permission_denied("only a voter may make this call"))
     }
 
     /// Rejects a request made in another node's name. A guardian uses its node's certificate.
@@ -122,7 +146,9 @@ fn check_member(node: NodeId, is_retired: bool, is_known: bool) -> Result<(), St
         return Err(status);
     }
     if !is_known {
-        return Err(Status::permission_denied(format!("node {node} is not in the specification")));
+        return Err(Status::permission_denied(format!(
+            "node {node} is not in the specification"
+        )));
     }
     Ok(())
 }
@@ -131,7 +157,9 @@ fn check_claim(caller: NodeId, claimed: u64) -> Result<(), Status> {
     if caller == NodeId(claimed) {
         Ok(())
     } else {
-        Err(Status::permission_denied("the certificate belongs to another node"))
+        Err(Status::permission_denied(
+            "the certificate belongs to another node",
+        ))
     }
 }
 
@@ -148,10 +176,15 @@ impl NodeService for NodePeerService {
         Ok(Response::new(report_wire::report_ack_to_pb(heard)))
     }
 
-    async fn renew(&self, request: Request<pb::RenewRequest>) -> Result<Response<pb::RenewResponse>, Status> {
+    async fn renew(
+        &self,
+        request: Request<pb::RenewRequest>,
+    ) -> Result<Response<pb::RenewResponse>, Status> {
         self.check(&request, request.get_ref().node)?;
         let renewal = wire::renewal(request.into_inner())?;
-        Ok(Response::new(wire::answer_to_pb(self.local.request_handler.renew(renewal).await)))
+        Ok(Response::new(wire::answer_to_pb(
+            self.local.request_handler.renew(renewal).await,
+        )))
     }
 
     async fn release(
@@ -166,10 +199,17 @@ impl NodeService for NodePeerService {
             let noted = self.local.request_handler.release(release).await;
             let noted = noted.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
             let current = noted.current.map(wire::token_to_pb);
-            responses.push(pb::ReleaseResponse { leads: noted.leads, current, more: Vec::new() });
+            responses.push(pb::ReleaseResponse {
+                leads: noted.leads,
+                current,
+                more: Vec::new(),
+            });
         }
         let first = responses.remove(0);
-        Ok(Response::new(pb::ReleaseResponse { more: responses, ..first }))
+        Ok(Response::new(pb::ReleaseResponse {
+            more: responses,
+            ..first
+        }))
     }
 
     async fn read_index(
@@ -179,7 +219,9 @@ impl NodeService for NodePeerService {
         self.caller(&request)?;
         match self.raft().read_index().await {
             Ok(index) => Ok(Response::new(pb::ReadIndexResponse { index: index.0 })),
-            Err(error @ ReadError::NotLeader { .. }) => Err(Status::failed_precondition(error.to_string())),
+            Err(error @ ReadError::NotLeader { .. }) => {
+                Err(Status::failed_precondition(error.to_string()))
+            }
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
     }
@@ -192,7 +234,9 @@ impl NodeService for NodePeerService {
         let proposal = encoding::decode_proposal(&request.into_inner().proposal)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !is_session_command(&proposal.command) {
-            return Err(Status::permission_denied("only session commands may be proposed by peers"));
+            return Err(Status::permission_denied(
+                "only session commands may be proposed by peers",
+            ));
         }
         match self.raft().propose(&proposal).await {
             Ok(applied) => Ok(Response::new(wire::applied_to_pb(applied))),
@@ -211,15 +255,31 @@ impl NodeService for NodePeerService {
         let Proposal { command, .. } = encoding::decode_proposal(&request.into_inner().proposal)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !may_forward(&command, caller) {
-            return Err(Status::permission_denied("a peer may not propose this command"));
+            return Err(Status::permission_denied(
+                "a peer may not propose this command",
+            ));
         }
-        let at = self.local.request_handler.controller_task.proposal_time::<TokioRuntime>().await;
+        let at = self
+            .local
+            .request_handler
+            .controller_task
+            .proposal_time::<TokioRuntime>()
+            .await;
         let by = format!("node {}", self.raft().state().node_name(caller));
-        let proposal = Proposal { by, ..Proposal::by_controller(at, command) };
-        let applied =
-            self.raft().propose(&proposal).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let proposal = Proposal {
+            by,
+            ..Proposal::by_controller(at, command)
+        };
+        let applied = self
+            .raft()
+            .propose(&proposal)
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let refusal = applied.result.err().map(|refusal| refusal.to_string());
-        Ok(Response::new(pb::ProposeCommandResponse { revision: applied.revision.0, refusal }))
+        Ok(Response::new(pb::ProposeCommandResponse {
+            revision: applied.revision.0,
+            refusal,
+        }))
     }
 
     async fn put_key(
@@ -227,7 +287,11 @@ impl NodeService for NodePeerService {
         request: Request<pb::PutKeyRequest>,
     ) -> Result<Response<pb::PutKeyResponse>, Status> {
         self.caller(&request)?; // a witness sends imported keys while it leads
-        self.local.certificates.put_key(request.into_inner()).await.map(Response::new)
+        self.local
+            .certificates
+            .put_key(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn get_key(
@@ -235,7 +299,11 @@ impl NodeService for NodePeerService {
         request: Request<pb::GetKeyRequest>,
     ) -> Result<Response<pb::GetKeyResponse>, Status> {
         self.serving_caller(&request)?;
-        self.local.certificates.get_key(request.into_inner()).await.map(Response::new)
+        self.local
+            .certificates
+            .get_key(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn get_certificate_status(
@@ -251,7 +319,9 @@ impl NodeService for NodePeerService {
         request: Request<pb::SpreadPinsRequest>,
     ) -> Result<Response<pb::SpreadPinsResponse>, Status> {
         let from = self.caller(&request)?;
-        self.local.sessions.receive(wire::gossip(from, request.into_inner())?);
+        self.local
+            .sessions
+            .receive(wire::gossip(from, request.into_inner())?);
         Ok(Response::new(pb::SpreadPinsResponse {}))
     }
 
@@ -261,7 +331,11 @@ impl NodeService for NodePeerService {
     ) -> Result<Response<pb::AskPinResponse>, Status> {
         self.caller(&request)?;
         let room = wire::room(&request.into_inner().room)?;
-        let pin = self.local.sessions.answer(room).map(|pin| wire::pin_to_pb(room, &pin));
+        let pin = self
+            .local
+            .sessions
+            .answer(room)
+            .map(|pin| wire::pin_to_pb(room, &pin));
         Ok(Response::new(pb::AskPinResponse { pin }))
     }
 
@@ -271,16 +345,28 @@ impl NodeService for NodePeerService {
     ) -> Result<Response<pb::FindUpstreamResponse>, Status> {
         self.caller(&request)?;
         let key = wire::room(&request.into_inner().key)?;
-        let upstream = self.local.proxy.as_ref().and_then(|proxy| proxy.upstream_in_use(key));
-        Ok(Response::new(pb::FindUpstreamResponse { upstream: upstream.map(|name| name.to_string()) }))
+        let upstream = self
+            .local
+            .proxy
+            .as_ref()
+            .and_then(|proxy| proxy.upstream_in_use(key));
+        Ok(Response::new(pb::FindUpstreamResponse {
+            upstream: upstream.map(|name| name.to_string()),
+        }))
     }
 
     async fn get_redis_permit(
         &self,
         request: Request<pb::GetRedisPermitRequest>,
     ) -> Result<Response<pb::GetRedisPermitResponse>, Status> {
-        let grant = self.local.request_handler.redis_permit(self.caller(&request)?).await;
-        Ok(Response::new(grant.map(wire::permit_to_pb).unwrap_or_default()))
+        let grant = self
+            .local
+            .request_handler
+            .redis_permit(self.caller(&request)?)
+            .await;
+        Ok(Response::new(
+            grant.map(wire::permit_to_pb).unwrap_or_default(),
+        ))
     }
 
     async fn call_roll(
@@ -289,13 +375,24 @@ impl NodeService for NodePeerService {
     ) -> Result<Response<pb::CallRollResponse>, Status> {
         let from = self.caller(&request)?;
         let call = wire::sync_message(request.into_inner())?;
-        if self.raft().state().spec.as_ref().is_none_or(|spec| spec.floating_ip(&call.ip).is_none()) {
+        if self
+            .raft()
+            .state()
+            .spec
+            .as_ref()
+            .is_none_or(|spec| spec.floating_ip(&call.ip).is_none())
+        {
             return Err(Status::not_found("there is no such floating IP"));
         }
-        let taken = self.local.connections.receive(from, call, TokioRuntime::boot_now());
+        let taken = self
+            .local
+            .connections
+            .receive(from, call, TokioRuntime::boot_now());
         let has = taken.map_err(|refused| match refused {
             SyncError::TooMany(_) => Status::resource_exhausted(refused.to_string()),
-            SyncError::Old | SyncError::NotTheHolder => Status::failed_precondition(refused.to_string()),
+            SyncError::Old | SyncError::NotTheHolder => {
+                Status::failed_precondition(refused.to_string())
+            }
         })?;
         Ok(Response::new(pb::CallRollResponse { has }))
     }
@@ -321,8 +418,14 @@ impl NodeService for NodePeerService {
         request: Request<pb::EndDrillRequest>,
     ) -> Result<Response<pb::EndDrillResponse>, Status> {
         self.check(&request, request.get_ref().runner)?;
-        let ended = self.local.drills.end(drill_wire::drill_ended(request.into_inner())?).await;
-        Ok(Response::new(pb::EndDrillResponse { refused: drill_wire::refused_to_pb(ended)? }))
+        let ended = self
+            .local
+            .drills
+            .end(drill_wire::drill_ended(request.into_inner())?)
+            .await;
+        Ok(Response::new(pb::EndDrillResponse {
+            refused: drill_wire::refused_to_pb(ended)?,
+        }))
     }
 
     async fn exchange_alarms(
@@ -338,7 +441,9 @@ impl NodeService for NodePeerService {
         request: Request<pb::ListTargetsRequest>,
     ) -> Result<Response<pb::ListTargetsResponse>, Status> {
         self.check_voter(&request)?;
-        Ok(Response::new(pb::ListTargetsResponse { keys: self.local.targets.keys() }))
+        Ok(Response::new(pb::ListTargetsResponse {
+            keys: self.local.targets.keys(),
+        }))
     }
 
     async fn notify(
@@ -346,16 +451,25 @@ impl NodeService for NodePeerService {
         request: Request<pb::NotifyRequest>,
     ) -> Result<Response<pb::NotifyResponse>, Status> {
         self.check_voter(&request)?;
-        notifications::deliver(&self.local.targets, request.into_inner()).await.map(Response::new)
+        notifications::deliver(&self.local.targets, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
-    async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingResponse>, Status> {
+    async fn ping(
+        &self,
+        request: Request<pb::PingRequest>,
+    ) -> Result<Response<pb::PingResponse>, Status> {
         self.caller(&request)?;
         let mut padding = request.into_inner().padding;
         padding.truncate(PADDING_BYTES_MAX);
         let handler = &self.local.request_handler;
         let public_addresses = handler.peers.public_addresses().of(handler.me);
         let public_addresses = public_addresses.iter().map(ToString::to_string).collect();
-        Ok(Response::new(pb::PingResponse { wall_ms: TokioRuntime::wall_now().0, padding, public_addresses }))
+        Ok(Response::new(pb::PingResponse {
+            wall_ms: TokioRuntime::wall_now().0,
+            padding,
+            public_addresses,
+        }))
     }
 }

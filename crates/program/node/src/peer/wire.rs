@@ -8,8 +8,8 @@ use twinsite_controller::report::UNABLE_LENGTH_MAX;
 use twinsite_controller::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use twinsite_floating_ip::ConnectionTuple;
 use twinsite_model::{
-    ApplyResult, Command, Effect, Event, FloatingIpName, Incarnation, NodeId, Refusal, Revision, RoomKey,
-    Token, UpstreamName, WallTime,
+    ApplyResult, Command, Effect, Event, FloatingIpName, Incarnation, NodeId, Refusal, Revision,
+    RoomKey, Token, UpstreamName, WallTime,
 };
 use twinsite_rooms::{Gossip, NodeConnections, PIN_BATCH_MAX, PinUpdate, RoomPin};
 
@@ -36,7 +36,10 @@ pub(super) fn bounded(line: &str) -> String {
 }
 
 pub(super) fn token_to_pb(token: Token) -> pb::Token {
-    pb::Token { generation: token.generation.0, epoch: token.epoch.0 }
+    pb::Token {
+        generation: token.generation.0,
+        epoch: token.epoch.0,
+    }
 }
 
 pub(super) fn token(token: pb::Token) -> Token {
@@ -44,7 +47,9 @@ pub(super) fn token(token: pb::Token) -> Token {
 }
 
 pub(super) fn required_token(field: Option<pb::Token>) -> Result<Token, MalformedMessage> {
-    field.map(token).ok_or(MalformedMessage("a token is missing"))
+    field
+        .map(token)
+        .ok_or(MalformedMessage("a token is missing"))
 }
 
 pub(super) fn ip_name(name: String) -> Result<FloatingIpName, MalformedMessage> {
@@ -56,7 +61,10 @@ pub(super) fn upstream_name(name: String) -> Result<UpstreamName, MalformedMessa
 }
 
 pub(super) fn room(bytes: &[u8]) -> Result<RoomKey, MalformedMessage> {
-    bytes.try_into().map(RoomKey).map_err(|_| MalformedMessage("a room key has 16 bytes"))
+    bytes
+        .try_into()
+        .map(RoomKey)
+        .map_err(|_| MalformedMessage("a room key has 16 bytes"))
 }
 
 pub(super) fn permit_to_pb(grant: PermitGrant) -> pb::GetRedisPermitResponse {
@@ -67,10 +75,21 @@ pub(super) fn permit_to_pb(grant: PermitGrant) -> pb::GetRedisPermitResponse {
     }
 }
 
-pub(super) fn permit(m: &pb::GetRedisPermitResponse) -> Result<Option<PermitGrant>, MalformedMessage> {
-    let Some(token) = m.token.map(token) else { return Ok(None) };
-    let server = m.server.parse().map_err(|_| MalformedMessage("not the address of a server"))?;
-    Ok(Some(PermitGrant { server, token, duration: Duration::from_nanos(m.duration_nanos) }))
+pub(super) fn permit(
+    m: &pb::GetRedisPermitResponse,
+) -> Result<Option<PermitGrant>, MalformedMessage> {
+    let Some(token) = m.token.map(token) else {
+        return Ok(None);
+    };
+    let server = m
+        .server
+        .parse()
+        .map_err(|_| MalformedMessage("not the address of a server"))?;
+    Ok(Some(PermitGrant {
+        server,
+        token,
+        duration: Duration::from_nanos(m.duration_nanos),
+    }))
 }
 
 pub(super) fn renewal_to_pb(renewal: Renewal) -> pb::RenewRequest {
@@ -112,14 +131,21 @@ pub(super) fn answer_to_pb(answer: RenewalAnswer) -> pb::RenewResponse {
                 RenewalRefusal::Revoked => pb::RenewRefusal::Revoked,
                 RenewalRefusal::Released => pb::RenewRefusal::Released,
             };
-            pb::RenewResponse { sequence: seq, lease_nanos: None, refusal: refusal.into() }
+            pb::RenewResponse {
+                sequence: seq,
+                lease_nanos: None,
+                refusal: refusal.into(),
+            }
         }
     }
 }
 
 pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMessage> {
     if let Some(nanos) = m.lease_nanos {
-        return Ok(RenewalAnswer::Granted { seq: m.sequence, lease: Duration::from_nanos(nanos) });
+        return Ok(RenewalAnswer::Granted {
+            seq: m.sequence,
+            lease: Duration::from_nanos(nanos),
+        });
     }
     let why = match m.refusal() {
         pb::RenewRefusal::NotLeader => RenewalRefusal::NotLeader,
@@ -129,9 +155,14 @@ pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMes
         pb::RenewRefusal::NotOwner => RenewalRefusal::NotOwner,
         pb::RenewRefusal::Revoked => RenewalRefusal::Revoked,
         pb::RenewRefusal::Released => RenewalRefusal::Released,
-        pb::RenewRefusal::Unspecified => return Err(MalformedMessage("neither granted nor refused")),
+        pb::RenewRefusal::Unspecified => {
+            return Err(MalformedMessage("neither granted nor refused"));
+        }
     };
-    Ok(RenewalAnswer::Refused { seq: m.sequence, why })
+    Ok(RenewalAnswer::Refused {
+        seq: m.sequence,
+        why,
+    })
 }
 
 /// Converts a release, and `more` of the same node, incarnation and source.
@@ -146,7 +177,10 @@ pub(super) fn releases_to_pb(first: &Release, more: &[Release]) -> pb::ReleaseRe
         reloads: first.by == ReleaseSource::ReloadingHolder,
         more: more
             .iter()
-            .map(|next| pb::ReleasedToken { ip: next.ip.to_string(), token: token(next) })
+            .map(|next| pb::ReleasedToken {
+                ip: next.ip.to_string(),
+                token: token(next),
+            })
             .collect(),
     }
 }
@@ -162,9 +196,21 @@ pub(super) fn releases(m: pb::ReleaseRequest) -> Result<Vec<Release>, MalformedM
         (false, true) => ReleaseSource::Guardian,
         (false, false) => ReleaseSource::Holder,
     };
-    let all = std::iter::once(pb::ReleasedToken { ip: m.ip, token: m.token }).chain(m.more);
-    all.map(|it| Ok(Release { ip: ip_name(it.ip)?, node, incarnation, token: required_token(it.token)?, by }))
-        .collect()
+    let all = std::iter::once(pb::ReleasedToken {
+        ip: m.ip,
+        token: m.token,
+    })
+    .chain(m.more);
+    all.map(|it| {
+        Ok(Release {
+            ip: ip_name(it.ip)?,
+            node,
+            incarnation,
+            token: required_token(it.token)?,
+            by,
+        })
+    })
+    .collect()
 }
 
 pub(super) fn pin_to_pb(room: RoomKey, pin: &RoomPin) -> pb::Pin {
@@ -177,28 +223,44 @@ pub(super) fn pin_to_pb(room: RoomKey, pin: &RoomPin) -> pb::Pin {
 }
 
 pub(super) fn pin(m: pb::Pin) -> Result<PinUpdate, MalformedMessage> {
-    let pin =
-        RoomPin { upstream: upstream_name(m.upstream)?, token: required_token(m.token)?, version: m.version };
-    Ok(PinUpdate { room: room(&m.room)?, pin })
+    let pin = RoomPin {
+        upstream: upstream_name(m.upstream)?,
+        token: required_token(m.token)?,
+        version: m.version,
+    };
+    Ok(PinUpdate {
+        room: room(&m.room)?,
+        pin,
+    })
 }
 
 pub(super) fn gossip_to_pb(gossip: &Gossip) -> pb::SpreadPinsRequest {
-    let connections = gossip.connections.as_ref().map(|counts| pb::ConnectionCounts {
-        rooms: counts
-            .rooms
-            .iter()
-            .map(|(room, count)| pb::RoomConnections { room: room.0.to_vec(), count: *count })
-            .collect(),
-        upstreams: counts
-            .upstreams
-            .iter()
-            .map(|(upstream, count)| pb::UpstreamConnections {
-                upstream: upstream.to_string(),
-                count: *count,
-            })
-            .collect(),
-    });
-    let pins = gossip.pins.iter().map(|update| pin_to_pb(update.room, &update.pin)).collect();
+    let connections = gossip
+        .connections
+        .as_ref()
+        .map(|counts| pb::ConnectionCounts {
+            rooms: counts
+                .rooms
+                .iter()
+                .map(|(room, count)| pb::RoomConnections {
+                    room: room.0.to_vec(),
+                    count: *count,
+                })
+                .collect(),
+            upstreams: counts
+                .upstreams
+                .iter()
+                .map(|(upstream, count)| pb::UpstreamConnections {
+                    upstream: upstream.to_string(),
+                    count: *count,
+                })
+                .collect(),
+        });
+    let pins = gossip
+        .pins
+        .iter()
+        .map(|update| pin_to_pb(update.room, &update.pin))
+        .collect();
     pb::SpreadPinsRequest { pins, connections }
 }
 
@@ -207,54 +269,116 @@ pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, M
         let rooms = counts.rooms.into_iter().take(LIST_MAX);
         let upstreams = counts.upstreams.into_iter().take(LIST_MAX);
         Ok(NodeConnections {
-            rooms: rooms.map(|entry| Ok((room(&entry.room)?, entry.count))).collect::<Result<_, _>>()?,
+            rooms: rooms
+                .map(|entry| Ok((room(&entry.room)?, entry.count)))
+                .collect::<Result<_, _>>()?,
             upstreams: upstreams
                 .map(|entry| Ok((upstream_name(entry.upstream)?, entry.count)))
                 .collect::<Result<_, _>>()?,
         })
     };
-    let pins = m.pins.into_iter().take(PIN_BATCH_MAX).map(pin).collect::<Result<_, _>>()?;
-    Ok(Gossip { from, pins, connections: m.connections.map(counts).transpose()? })
+    let pins = m
+        .pins
+        .into_iter()
+        .take(PIN_BATCH_MAX)
+        .map(pin)
+        .collect::<Result<_, _>>()?;
+    Ok(Gossip {
+        from,
+        pins,
+        connections: m.connections.map(counts).transpose()?,
+    })
 }
 
 pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     use pb::call_roll_request::Piece as Pb;
     let piece = match call.piece {
         SyncChunk::Changes { from, changes, sum } => {
-            let changes = changes.into_iter().map(|(connection, open)| pb::RollChange {
-                connection: Some(connection_to_pb(connection)),
-                open,
-            });
-            Pb::Changes(pb::RollChanges { from, changes: changes.collect(), sum })
+            let changes = changes
+                .into_iter()
+                .map(|(connection, open)| pb::RollChange {
+                    connection: Some(connection_to_pb(connection)),
+                    open,
+                });
+            Pb::Changes(pb::RollChanges {
+                from,
+                changes: changes.collect(),
+                sum,
+            })
         }
-        SyncChunk::Part { at, number, connections, until, last } => {
+        SyncChunk::Part {
+            at,
+            number,
+            connections,
+            until,
+            last,
+        } => {
             let connections = connections.into_iter().map(connection_to_pb).collect();
-            Pb::Part(pb::RollPart { at, number, connections, until, last })
+            Pb::Part(pb::RollPart {
+                at,
+                number,
+                connections,
+                until,
+                last,
+            })
         }
     };
-    pb::CallRollRequest { ip: call.ip.to_string(), token: Some(token_to_pb(call.token)), piece: Some(piece) }
+    pb::CallRollRequest {
+        ip: call.ip.to_string(),
+        token: Some(token_to_pb(call.token)),
+        piece: Some(piece),
+    }
 }
 
 pub(super) fn sync_message(m: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
     let too_long = |length: usize| length > PIECE_MAX;
-    let piece = match m.piece.ok_or(MalformedMessage("the connection update is missing"))? {
-        Pb::Changes(m) if too_long(m.changes.len()) => return Err(MalformedMessage("a list is too long")),
-        Pb::Part(m) if too_long(m.connections.len()) => return Err(MalformedMessage("a list is too long")),
+    let piece = match m
+        .piece
+        .ok_or(MalformedMessage("the connection update is missing"))?
+    {
+        Pb::Changes(m) if too_long(m.changes.len()) => {
+            return Err(MalformedMessage("a list is too long"));
+        }
+        Pb::Part(m) if too_long(m.connections.len()) => {
+            return Err(MalformedMessage("a list is too long"));
+        }
         Pb::Changes(m) => {
             let change = |change: pb::RollChange| {
                 let missing = MalformedMessage("a connection is missing");
                 Ok((connection(change.connection.ok_or(missing)?)?, change.open))
             };
-            let changes = m.changes.into_iter().map(change).collect::<Result<_, MalformedMessage>>()?;
-            SyncChunk::Changes { from: m.from, changes, sum: m.sum }
+            let changes = m
+                .changes
+                .into_iter()
+                .map(change)
+                .collect::<Result<_, MalformedMessage>>()?;
+            SyncChunk::Changes {
+                from: m.from,
+                changes,
+                sum: m.sum,
+            }
         }
         Pb::Part(m) => {
-            let connections = m.connections.into_iter().map(connection).collect::<Result<_, _>>()?;
-            SyncChunk::Part { at: m.at, number: m.number, connections, until: m.until, last: m.last }
+            let connections = m
+                .connections
+                .into_iter()
+                .map(connection)
+                .collect::<Result<_, _>>()?;
+            SyncChunk::Part {
+                at: m.at,
+                number: m.number,
+                connections,
+                until: m.until,
+                last: m.last,
+            }
         }
     };
-    Ok(SyncMessage { ip: ip_name(m.ip)?, token: required_token(m.token)?, piece })
+    Ok(SyncMessage {
+        ip: ip_name(m.ip)?,
+        token: required_token(m.token)?,
+        piece,
+    })
 }
 
 pub(super) fn address_to_pb(address: IpAddr) -> Vec<u8> {
@@ -272,7 +396,11 @@ pub(super) fn address(bytes: &[u8]) -> Result<IpAddr, MalformedMessage> {
 
 pub(super) fn connection_to_pb(connection: ConnectionTuple) -> pb::RollConnection {
     let client = address_to_pb(connection.client);
-    pb::RollConnection { client, client_port: connection.client_port.into(), port: connection.port.into() }
+    pb::RollConnection {
+        client,
+        client_port: connection.client_port.into(),
+        port: connection.port.into(),
+    }
 }
 
 pub(super) fn connection(m: pb::RollConnection) -> Result<ConnectionTuple, MalformedMessage> {
@@ -300,7 +428,11 @@ pub(super) fn applied_to_pb(applied: ApplyResult) -> pb::ProposeSessionResponse 
         Err(Refusal::SessionsFull) => Pb::Full(true),
         Err(refusal) => Pb::Refused(refusal.to_string()),
     };
-    pb::ProposeSessionResponse { result: Some(result), revision, changed: !applied.events.is_empty() }
+    pb::ProposeSessionResponse {
+        result: Some(result),
+        revision,
+        changed: !applied.events.is_empty(),
+    }
 }
 
 /// Parses the result of a session command that another node proposed for this one.
@@ -318,15 +450,31 @@ pub(super) fn applied(
         Pb::Placed(pin) => {
             let (upstream, token) = (upstream_name(pin.upstream)?, required_token(pin.token)?);
             if let (true, Command::PinRoom { room, .. }) = (m.changed, command) {
-                events.push(Event::RoomPinned { room: *room, upstream: upstream.clone(), token });
+                events.push(Event::RoomPinned {
+                    room: *room,
+                    upstream: upstream.clone(),
+                    token,
+                });
             }
             let placed = Some(Revision(pin.version));
-            Ok(Effect::Placed(twinsite_model::Pin { upstream, token, touched: WallTime(0), placed }))
+            Ok(Effect::Placed(twinsite_model::Pin {
+                upstream,
+                token,
+                touched: WallTime(0),
+                placed,
+            }))
         }
         Pb::Done(_) => Ok(Effect::Done),
-        Pb::Stale(seen) => Err(Refusal::StaleToken { seen: token(seen), given }),
+        Pb::Stale(seen) => Err(Refusal::StaleToken {
+            seen: token(seen),
+            given,
+        }),
         Pb::Full(_) => Err(Refusal::SessionsFull),
         Pb::Refused(_) => Err(Refusal::NoSpec),
     };
-    Ok(ApplyResult { revision: Revision(m.revision), events, result })
+    Ok(ApplyResult {
+        revision: Revision(m.revision),
+        events,
+        result,
+    })
 }

@@ -1,7 +1,9 @@
 //! The endpoint's connection to the node of its host: receives permits, confirms stops, and reports counters.
 
 use super::router::Router;
-use crate::redis_protocol::{LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage};
+use crate::redis_protocol::{
+    LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage,
+};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -43,10 +45,16 @@ async fn receive(
     let mut read = BufReader::new(read);
     loop {
         let mut line = Vec::new();
-        if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
+        if (&mut read)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .await?
+            == 0
+        {
             return Ok(());
         }
-        let route_update = RedisRouteUpdate::from(serde_json::from_slice::<RedisRouteMessage>(&line)?);
+        let route_update =
+            RedisRouteUpdate::from(serde_json::from_slice::<RedisRouteMessage>(&line)?);
         router.apply(&route_update);
         if let RedisRouteUpdate::Stop { upto: Some(upto) } = route_update {
             stopped.send_replace(Some(upto));

@@ -8,12 +8,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_cluster_tasks::{HeldPermit, PermitClient, PermitGrant, PermitHolder, RedisRouteUpdate};
+use twinsite_cluster_tasks::{
+    HeldPermit, PermitClient, PermitGrant, PermitHolder, RedisRouteUpdate,
+};
 use twinsite_model::NodeId;
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::redis_settings::{EndpointSettings, PrimarySource};
 use twinsite_redis_endpoint::{Permit, RedisEndpoint, Route};
-use twinsite_rooms::{RedisConfigError, RedisCredentials, RedisServer, SecretSource, primary_by_sentinels};
+use twinsite_rooms::{
+    RedisConfigError, RedisCredentials, RedisServer, SecretSource, primary_by_sentinels,
+};
 
 /// Time between two reads of the settings, and between two queries of the Sentinels.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,8 +42,14 @@ impl Router {
     ) -> Result<Self, RedisConfigError> {
         let route = watch::Sender::new(first_route(&loaded, &settings.source)?);
         let (holder, named_by_sentinels) = (Cell::default(), RefCell::default());
-        let router =
-            Self { loaded, settings: RefCell::new(settings), route, holder, named_by_sentinels, peers };
+        let router = Self {
+            loaded,
+            settings: RefCell::new(settings),
+            route,
+            holder,
+            named_by_sentinels,
+            peers,
+        };
         router.update_peers();
         Ok(router)
     }
@@ -54,7 +64,11 @@ impl Router {
             tokio::time::sleep(POLL_INTERVAL).await;
             let data = self.loaded.node.data.clone();
             let read = tokio::task::spawn_blocking(move || EndpointSettings::read(&data)).await;
-            let Some(new) = read.ok().flatten().filter(|new| *new != *self.settings.borrow()) else {
+            let Some(new) = read
+                .ok()
+                .flatten()
+                .filter(|new| *new != *self.settings.borrow())
+            else {
                 continue;
             };
             endpoint.configure(new.patience, new.serve_stale);
@@ -62,8 +76,9 @@ impl Router {
             if self.settings.replace(new).source != source {
                 self.named_by_sentinels.take();
                 let route = first_route(&self.loaded, &source);
-                self.route
-                    .send_replace(route.unwrap_or_else(|error| nowhere(&format!("redis.url: {error}"))));
+                self.route.send_replace(
+                    route.unwrap_or_else(|error| nowhere(&format!("redis.url: {error}"))),
+                );
             }
             self.update_peers();
             tracing::info!("new settings in use");
@@ -85,7 +100,10 @@ impl Router {
             if let PrimarySource::Sentinels { name, addresses } = &source {
                 if known != *addresses || sentinels.is_err() {
                     known.clone_from(addresses);
-                    sentinels = addresses.iter().map(|address| self.sentinel(*address)).collect();
+                    sentinels = addresses
+                        .iter()
+                        .map(|address| self.sentinel(*address))
+                        .collect();
                 }
                 let primary = match &sentinels {
                     Ok(sentinels) => primary_by_sentinels(sentinels, name).await,
@@ -98,8 +116,9 @@ impl Router {
                     Err(why) => {
                         tracing::warn!(%why, "no Sentinel reports the primary");
                         if self.named_by_sentinels.borrow().is_none() {
-                            self.route
-                                .send_replace(nowhere(&format!("no Sentinel reports the primary: {why}")));
+                            self.route.send_replace(nowhere(&format!(
+                                "no Sentinel reports the primary: {why}"
+                            )));
                         }
                     }
                 }
@@ -110,9 +129,13 @@ impl Router {
     }
 
     fn sentinel(&self, address: SocketAddr) -> Result<RedisServer, RedisConfigError> {
-        let mut server = external(&self.loaded, &format!("{}://{address}", self.sentinel_scheme()))?;
+        let mut server = external(
+            &self.loaded,
+            &format!("{}://{address}", self.sentinel_scheme()),
+        )?;
         let config = self.loaded.node.redis.as_ref();
-        let secret = |file: Option<&PathBuf>| file.cloned().map_or(SecretSource::None, SecretSource::File);
+        let secret =
+            |file: Option<&PathBuf>| file.cloned().map_or(SecretSource::None, SecretSource::File);
         server.credentials = RedisCredentials {
             username: secret(config.and_then(|config| config.sentinel_username_file.as_ref())),
             password: secret(config.and_then(|config| config.sentinel_password_file.as_ref())),
@@ -121,7 +144,13 @@ impl Router {
     }
 
     fn sentinel_scheme(&self) -> &'static str {
-        if self.loaded.node.redis.as_ref().is_some_and(|config| config.sentinel_tls) {
+        if self
+            .loaded
+            .node
+            .redis
+            .as_ref()
+            .is_some_and(|config| config.sentinel_tls)
+        {
             "rediss"
         } else {
             "redis"
@@ -142,7 +171,10 @@ impl Router {
             Ok(mut server) => {
                 // Sentinels may name a server that has just become a replica.
                 server.must_be_primary = true;
-                let route = Route::To { server: Arc::new(server), under: None };
+                let route = Route::To {
+                    server: Arc::new(server),
+                    under: None,
+                };
                 tracing::info!(%host, port, "Sentinel primary selected");
                 self.route.send_replace(route);
             }
@@ -157,18 +189,32 @@ impl Router {
     /// Returns the route for a permit. A renewal keeps the server, and with it the open connection.
     fn route_of(&self, permit: HeldPermit, before: Option<HeldPermit>) -> Option<Route> {
         let server = match &*self.route.borrow() {
-            Route::To { server, .. } if before.is_some_and(|before| before.server == permit.server) => {
+            Route::To { server, .. }
+                if before.is_some_and(|before| before.server == permit.server) =>
+            {
                 Arc::clone(server)
             }
             _ => Arc::new(redis_server(&self.loaded.node, permit.server)?),
         };
-        Some(Route::To { server, under: Some(Permit { token: permit.token, until: permit.until }) })
+        Some(Route::To {
+            server,
+            under: Some(Permit {
+                token: permit.token,
+                until: permit.until,
+            }),
+        })
     }
 }
 
 impl PermitClient for Router {
     fn nodes(&self) -> Vec<NodeId> {
-        self.settings.borrow().voters.iter().map(|(node, _)| *node).filter(|_| self.is_managed()).collect()
+        self.settings
+            .borrow()
+            .voters
+            .iter()
+            .map(|(node, _)| *node)
+            .filter(|_| self.is_managed())
+            .collect()
     }
 
     fn permit_duration(&self) -> Duration {
@@ -180,7 +226,11 @@ impl PermitClient for Router {
     }
 
     async fn request(&self, node: NodeId, timeout: Duration) -> Option<PermitGrant> {
-        self.peers.as_ref()?.redis_permit(node, timeout).await.ok()?
+        self.peers
+            .as_ref()?
+            .redis_permit(node, timeout)
+            .await
+            .ok()?
     }
 
     fn apply(&self, route_update: &RedisRouteUpdate) {
@@ -188,8 +238,12 @@ impl PermitClient for Router {
         holder.apply(route_update);
         let before = self.holder.replace(holder).permit();
         if self.is_managed() && holder.permit() != before {
-            let route = holder.permit().and_then(|permit| self.route_of(permit, before));
-            self.route.send_replace(route.unwrap_or_else(|| nowhere("the primary Redis is being selected")));
+            let route = holder
+                .permit()
+                .and_then(|permit| self.route_of(permit, before));
+            self.route.send_replace(
+                route.unwrap_or_else(|| nowhere("the primary Redis is being selected")),
+            );
         }
     }
 }
@@ -197,8 +251,13 @@ impl PermitClient for Router {
 fn first_route(loaded: &HostConfig, source: &PrimarySource) -> Result<Route, RedisConfigError> {
     match source {
         PrimarySource::Cluster => Ok(nowhere("no node has reported the primary Redis yet")),
-        PrimarySource::Sentinels { .. } => Ok(nowhere("no Sentinel has reported the primary Redis yet")),
-        PrimarySource::Url(url) => Ok(Route::To { server: Arc::new(external(loaded, url)?), under: None }),
+        PrimarySource::Sentinels { .. } => {
+            Ok(nowhere("no Sentinel has reported the primary Redis yet"))
+        }
+        PrimarySource::Url(url) => Ok(Route::To {
+            server: Arc::new(external(loaded, url)?),
+            under: None,
+        }),
     }
 }
 
@@ -210,5 +269,7 @@ fn external(loaded: &HostConfig, url: &str) -> Result<RedisServer, RedisConfigEr
 }
 
 fn nowhere(why: &str) -> Route {
-    Route::Nowhere { why: why.to_owned() }
+    Route::Nowhere {
+        why: why.to_owned(),
+    }
 }

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_api::{
-    ApiBackend, ApiError, CallerAccess, ClientOptions, DrillCall, DrillMessages, DrillUpdates, ErrorReason,
-    LeaderHint, MoveResponse, Mutation, RoomLocation, v1,
+    ApiBackend, ApiError, CallerAccess, ClientOptions, DrillCall, DrillMessages, DrillUpdates,
+    ErrorReason, LeaderHint, MoveResponse, Mutation, RoomLocation, v1,
 };
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _, timing};
 use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
@@ -60,7 +60,13 @@ impl NodeBackend {
     pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess, config: NodeConfig) -> Self {
         let access = Arc::new(access);
         let drills = Arc::new(DrillRunner::new(Arc::clone(&shared), Arc::clone(&access)));
-        Self { shared, access, drills, config: Arc::new(config), host_check: Arc::default() }
+        Self {
+            shared,
+            access,
+            drills,
+            config: Arc::new(config),
+            host_check: Arc::default(),
+        }
     }
 
     /// Returns the error for a node that does not lead. An unreachable last known leader is not named,
@@ -71,10 +77,16 @@ impl NodeBackend {
             return voters.no_quorum(&self.shared);
         }
         let state = self.shared.node.raft.state();
-        let hint = leader.filter(|leader| voters.heard.contains(leader)).and_then(|leader| {
-            let node = state.spec.as_ref()?.node(leader)?;
-            Some(LeaderHint { node: leader, name: node.name.to_string(), api: node.api })
-        });
+        let hint = leader
+            .filter(|leader| voters.heard.contains(leader))
+            .and_then(|leader| {
+                let node = state.spec.as_ref()?.node(leader)?;
+                Some(LeaderHint {
+                    node: leader,
+                    name: node.name.to_string(),
+                    api: node.api,
+                })
+            });
         ApiError::not_leader(hint)
     }
 
@@ -103,8 +115,15 @@ impl NodeBackend {
             }
         };
         let reachable = leader.filter(|leader| self.shared.node.reachable_nodes().contains(leader));
-        let Some(leader) = reachable else { return Err(self.not_leader(None)) };
-        self.shared.node.peers.read_index(leader, READ_INDEX_TIMEOUT).await.map_err(|_| self.not_leader(None))
+        let Some(leader) = reachable else {
+            return Err(self.not_leader(None));
+        };
+        self.shared
+            .node
+            .peers
+            .read_index(leader, READ_INDEX_TIMEOUT)
+            .await
+            .map_err(|_| self.not_leader(None))
     }
 
     async fn operate(
@@ -124,17 +143,27 @@ impl NodeBackend {
         };
         if mutation.dry_run {
             let check = move |controller: &Controller, state: &State| {
-                controller.dry_run(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state, &request)
+                controller.dry_run(
+                    TokioRuntime::boot_now(),
+                    TokioRuntime::wall_now(),
+                    state,
+                    &request,
+                )
             };
             self.query(check).await?;
-            return Ok(OperatorAnswer::Unchanged { revision: state.revision });
+            return Ok(OperatorAnswer::Unchanged {
+                revision: state.revision,
+            });
         }
         // An isolated leader cannot commit, so limit the caller's wait.
         let timeout = 2 * timing(&self.shared.node.raft).lease + Duration::from_secs(1);
-        match tokio::time::timeout(timeout, self.shared.node.controller_task.operator(request)).await {
-            Err(_) => {
-                Err(ApiError::new(ErrorReason::OutcomeUnknown, OperatorRefusal::OutcomeUnknown.to_string()))
-            }
+        match tokio::time::timeout(timeout, self.shared.node.controller_task.operator(request))
+            .await
+        {
+            Err(_) => Err(ApiError::new(
+                ErrorReason::OutcomeUnknown,
+                OperatorRefusal::OutcomeUnknown.to_string(),
+            )),
             Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(refusal))) => Err(self.refused(&refusal)),
@@ -147,15 +176,22 @@ impl NodeBackend {
         query: impl FnOnce(&Controller, &State) -> Result<T, OperatorRefusal> + Clone + Send + 'static,
     ) -> Result<T, ApiError> {
         let raft = self.shared.node.raft.clone();
-        let answer =
-            self.shared.node.controller_task.query(move |controller| query(controller, &raft.state())).await;
+        let answer = self
+            .shared
+            .node
+            .controller_task
+            .query(move |controller| query(controller, &raft.state()))
+            .await;
         let answer = answer.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
         answer.map_err(|refusal| self.refused(&refusal))
     }
 
     fn refused(&self, refusal: &OperatorRefusal) -> ApiError {
         if *refusal == OperatorRefusal::NotLeader {
-            return self.not_leader(self.leader().filter(|leader| *leader != self.shared.node.me));
+            return self.not_leader(
+                self.leader()
+                    .filter(|leader| *leader != self.shared.node.me),
+            );
         }
         convert::refusal(&self.local_state(), refusal)
     }
@@ -163,9 +199,13 @@ impl NodeBackend {
     /// Returns the reports of all nodes that are not silent. Fails while this node cannot know them all.
     async fn complete_reports(&self) -> Result<Vec<NodeReport>, ApiError> {
         self.query(|controller, state| {
-            let contacts = controller.contacts(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state);
+            let contacts =
+                controller.contacts(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state);
             let contacts = contacts.ok_or(OperatorRefusal::NotLeader)?;
-            if contacts.values().any(|contact| contact.awaited_until().is_some()) {
+            if contacts
+                .values()
+                .any(|contact| contact.awaited_until().is_some())
+            {
                 return Err(OperatorRefusal::LeaderYoung);
             }
             Ok(contacts.into_values().filter_map(Contact::heard).collect())
@@ -205,12 +245,17 @@ impl ApiBackend for NodeBackend {
         };
         // An isolated leader does not know of its successor. Its refusals would be wrong, and clients take them as final.
         let is_isolated = !self.quorum().0 && !self.voters().are_quorum();
-        if leads && !is_isolated { Ok(()) } else { Err(self.not_leader(leader)) }
+        if leads && !is_isolated {
+            Ok(())
+        } else {
+            Err(self.not_leader(leader))
+        }
     }
 
     fn forwarding(&self) -> Option<ClientOptions> {
         // An older leader would take the forwarding node for the caller.
-        (self.shared.node.raft.state().format >= Format::API).then(|| self.access.options(Vec::new()))
+        (self.shared.node.raft.state().format >= Format::API)
+            .then(|| self.access.options(Vec::new()))
     }
 
     fn no_quorum(&self) -> ApiError {
@@ -222,12 +267,14 @@ impl ApiBackend for NodeBackend {
         let caught_up = self.shared.node.raft.wait_applied(index, APPLY_MAX).await;
         caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
         // The first leader after `init`, `restore` or `recover` commits the specification and the generation in a moment.
-        let is_complete =
-            |state: &State| state.spec.is_some() && state.generation >= self.shared.node.raft.generation();
+        let is_complete = |state: &State| {
+            state.spec.is_some() && state.generation >= self.shared.node.raft.generation()
+        };
         if !is_complete(&self.shared.node.raft.state()) {
             let (_, mut changes) = self.shared.node.raft.subscribe();
             let complete = async {
-                while !is_complete(&self.shared.node.raft.state()) && changes.next().await.is_ok() {}
+                while !is_complete(&self.shared.node.raft.state()) && changes.next().await.is_ok() {
+                }
             };
             tokio::time::timeout(APPLY_MAX, complete).await.ok();
         }
@@ -242,9 +289,18 @@ impl ApiBackend for NodeBackend {
         let state = self.shared.node.raft.state();
         let look = move |controller: &Controller| {
             let (now, wall) = (TokioRuntime::boot_now(), TokioRuntime::wall_now());
-            (controller.upstream_evidence(now, wall, &state), controller.reports(now, wall, &state))
+            (
+                controller.upstream_evidence(now, wall, &state),
+                controller.reports(now, wall, &state),
+            )
         };
-        let (evidence, reports) = self.shared.node.controller_task.inspect(look).await.unwrap_or_default();
+        let (evidence, reports) = self
+            .shared
+            .node
+            .controller_task
+            .inspect(look)
+            .await
+            .unwrap_or_default();
         reported::refresh_upstreams(upstreams, evidence, &reports);
     }
 
@@ -266,20 +322,37 @@ impl ApiBackend for NodeBackend {
         consistency: v1::Consistency,
     ) -> Result<v1::Explanation, ApiError> {
         let is_local = consistency == v1::Consistency::Local;
-        let state = if is_local { self.shared.node.raft.state() } else { self.confirm_leadership().await? };
+        let state = if is_local {
+            self.shared.node.raft.state()
+        } else {
+            self.confirm_leadership().await?
+        };
         let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
         let look = move |controller: &Controller| {
-            controller.explain(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &wanted)
+            controller.explain(
+                TokioRuntime::boot_now(),
+                TokioRuntime::wall_now(),
+                &looked_at,
+                &wanted,
+            )
         };
         let explained = self.shared.node.controller_task.inspect(look).await;
-        let explained = explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
-        let unknown =
-            || ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
+        let explained =
+            explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+        let unknown = || {
+            ApiError::new(
+                ErrorReason::UnknownFloatingIp,
+                format!("there is no floating IP `{ip}`"),
+            )
+        };
         let explanation = convert::explanation(&state, &explained.ok_or_else(unknown)?);
         if !is_local || self.quorum().0 {
             return Ok(explanation);
         }
-        Ok(convert::without_quorum(explanation, self.no_quorum().message))
+        Ok(convert::without_quorum(
+            explanation,
+            self.no_quorum().message,
+        ))
     }
 
     async fn move_ip(
@@ -290,28 +363,55 @@ impl ApiBackend for NodeBackend {
         plan_only: bool,
     ) -> Result<MoveResponse, ApiError> {
         if mutation.dry_run && !plan_only {
-            self.operate(caller, mutation.clone(), OperatorAction::Move(request.clone())).await?;
+            self.operate(
+                caller,
+                mutation.clone(),
+                OperatorAction::Move(request.clone()),
+            )
+            .await?;
         }
         if plan_only || mutation.dry_run {
             let state = self.confirm_leadership().await?;
             let plan = move |controller: &Controller, state: &State| {
-                controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state, &request)
+                controller.plan(
+                    TokioRuntime::boot_now(),
+                    TokioRuntime::wall_now(),
+                    state,
+                    &request,
+                )
             };
             let plan = self.query(plan).await?;
             let plan = Some(convert::plan(&state, &plan));
-            return Ok(MoveResponse { operation: None, revision: state.revision, plan });
+            return Ok(MoveResponse {
+                operation: None,
+                revision: state.revision,
+                plan,
+            });
         }
-        let answer = self.operate(caller, mutation, OperatorAction::Move(request)).await?;
+        let answer = self
+            .operate(caller, mutation, OperatorAction::Move(request))
+            .await?;
         Ok(match answer {
-            OperatorAnswer::Began { operation, revision } => {
-                MoveResponse { operation: Some(operation), revision, plan: None }
-            }
+            OperatorAnswer::Began {
+                operation,
+                revision,
+            } => MoveResponse {
+                operation: Some(operation),
+                revision,
+                plan: None,
+            },
             // The original request started a move, and a move's id is the revision at which it began.
-            OperatorAnswer::Repeated { revision } => {
-                MoveResponse { operation: Some(OperationId(revision.0)), revision, plan: None }
-            }
+            OperatorAnswer::Repeated { revision } => MoveResponse {
+                operation: Some(OperationId(revision.0)),
+                revision,
+                plan: None,
+            },
             OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
-                MoveResponse { operation: None, revision, plan: None }
+                MoveResponse {
+                    operation: None,
+                    revision,
+                    plan: None,
+                }
             }
         })
     }
@@ -394,10 +494,26 @@ impl ApiBackend for NodeBackend {
         self.import(caller, mutation, &chain, key).await
     }
 
-    async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError> {
+    async fn transfer_leadership(
+        &self,
+        caller: &str,
+        node: NodeId,
+        dry_run: bool,
+    ) -> Result<(), ApiError> {
         self.confirm_leadership().await?;
-        if !self.shared.node.raft.status().borrow().voters().any(|voter| voter == node) {
-            let problem = format!("{} has no vote, so it cannot lead", self.local_state().node_name(node));
+        if !self
+            .shared
+            .node
+            .raft
+            .status()
+            .borrow()
+            .voters()
+            .any(|voter| voter == node)
+        {
+            let problem = format!(
+                "{} has no vote, so it cannot lead",
+                self.local_state().node_name(node)
+            );
             return Err(ApiError::new(ErrorReason::UnknownNode, problem));
         }
         if dry_run || node == self.shared.node.me {
@@ -410,7 +526,11 @@ impl ApiBackend for NodeBackend {
             node,
         );
         let name = self.shared.node.raft.state().node_name(node);
-        let text = |error: TransferError| error.to_string().replacen(&format!("node {node}"), &name, 1);
+        let text = |error: TransferError| {
+            error
+                .to_string()
+                .replacen(&format!("node {node}"), &name, 1)
+        };
         transfer.await.map_err(|error| match error {
             TransferError::NotLeader { leader } => self.not_leader(leader),
             TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, text(error)),
@@ -429,7 +549,8 @@ impl ApiBackend for NodeBackend {
         }
         // A separate task, because a caller that disconnects must not leave a registered drill without its run.
         let (drills, caller) = (Arc::clone(&self.drills), caller.to_owned());
-        let started = tokio::spawn(async move { drills.run(&caller, access, call).await }.boxed()).await;
+        let started =
+            tokio::spawn(async move { drills.run(&caller, access, call).await }.boxed()).await;
         started.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
     }
 
@@ -450,7 +571,12 @@ impl ApiBackend for NodeBackend {
         dry_run: bool,
     ) -> Result<UpstreamName, ApiError> {
         let state = self.shared.node.raft.state();
-        if state.spec.as_ref().and_then(|spec| spec.upstream(&to)).is_none() {
+        if state
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.upstream(&to))
+            .is_none()
+        {
             return Err(ApiError::new(
                 ErrorReason::UnknownUpstream,
                 Refusal::UnknownUpstream(to).to_string(),
@@ -462,7 +588,10 @@ impl ApiBackend for NodeBackend {
             return Err(ApiError::new(ErrorReason::UnknownRoom, problem));
         }
         if state.verdict(&to) != Verdict::Healthy {
-            let why = format!("{to} is {}, so no room can move there", state.verdict(&to).as_str());
+            let why = format!(
+                "{to} is {}, so no room can move there",
+                state.verdict(&to).as_str()
+            );
             return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
         if dry_run {
@@ -470,7 +599,9 @@ impl ApiBackend for NodeBackend {
         }
         tracing::info!(%room, %from, %to, caller, "moving room");
         let placed = self.shared.sessions.place(room, to, Some(from)).await;
-        placed.map(|placed| placed.upstream).map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))
+        placed
+            .map(|placed| placed.upstream)
+            .map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))
     }
 
     fn pins(&self) -> Vec<RoomLocation> {
@@ -480,12 +611,17 @@ impl ApiBackend for NodeBackend {
                 *participants.entry(room).or_default() += count;
             }
         }
-        let known = self.shared.sessions.snapshot().into_iter().map(|update| RoomLocation {
-            participants: participants.get(&update.room).copied().unwrap_or(0),
-            room: update.room,
-            upstream: update.pin.upstream,
-            token: update.pin.token,
-        });
+        let known = self
+            .shared
+            .sessions
+            .snapshot()
+            .into_iter()
+            .map(|update| RoomLocation {
+                participants: participants.get(&update.room).copied().unwrap_or(0),
+                room: update.room,
+                upstream: update.pin.upstream,
+                token: update.pin.token,
+            });
         let mut places: Vec<_> = known.collect();
         places.sort_by_key(|place| place.room);
         places
@@ -505,8 +641,12 @@ impl ApiBackend for NodeBackend {
 
     fn connections(&self) -> v1::ListConnectionsResponse {
         let state = self.shared.node.raft.state();
-        let nodes =
-            self.shared.sessions.connections().into_iter().map(|(node, counts)| v1::NodeConnections {
+        let nodes = self
+            .shared
+            .sessions
+            .connections()
+            .into_iter()
+            .map(|(node, counts)| v1::NodeConnections {
                 node: node.0,
                 node_name: state.node_name(node),
                 rooms: u32::try_from(counts.rooms.len()).unwrap_or(u32::MAX),
@@ -519,6 +659,8 @@ impl ApiBackend for NodeBackend {
                     })
                     .collect(),
             });
-        v1::ListConnectionsResponse { nodes: nodes.collect() }
+        v1::ListConnectionsResponse {
+            nodes: nodes.collect(),
+        }
     }
 }

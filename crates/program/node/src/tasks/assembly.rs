@@ -70,8 +70,21 @@ pub(super) async fn run_until_stopped(
     assembly.start_upkeep();
     assembly.start_proxy_tasks();
     let unguarded = assembly.keep_guardian();
-    let Assembly { loaded, tasks, hub, announced, .. } = &mut assembly;
-    servers::start(tasks, listeners, loaded, shared, hub.clone(), announced.endpoint.clone())?;
+    let Assembly {
+        loaded,
+        tasks,
+        hub,
+        announced,
+        ..
+    } = &mut assembly;
+    servers::start(
+        tasks,
+        listeners,
+        loaded,
+        shared,
+        hub.clone(),
+        announced.endpoint.clone(),
+    )?;
 
     node.raft.set_ready();
     if loaded.node.bootstrap {
@@ -80,10 +93,15 @@ pub(super) async fn run_until_stopped(
     shared.readiness.set(true);
     service_manager::ready(&readiness.about);
     tasks.optional("the check of readiness", readiness.run());
-    let failed =
-        |source| NodeError::System { what: "listen on the control socket in the data directory", source };
+    let failed = |source| NodeError::System {
+        what: "listen on the control socket in the data directory",
+        source,
+    };
     let mut reloads = reload::serve(&data, Arc::clone(shared)).map_err(failed)?;
-    tasks.optional("the reload at SIGHUP", reload::follow_hangups(config_file.to_owned()));
+    tasks.optional(
+        "the reload at SIGHUP",
+        reload::follow_hangups(config_file.to_owned()),
+    );
     tracing::info!("ready");
 
     let why = tokio::select! {
@@ -126,12 +144,25 @@ impl Assembly {
     }
 
     fn start_reconciler(&mut self) -> JoinHandle<()> {
-        let Self { loaded, shared, tasks, .. } = self;
+        let Self {
+            loaded,
+            shared,
+            tasks,
+            ..
+        } = self;
         let outside = &shared.outside;
         let node = &shared.node;
-        let incarnation = LocalIncarnation { node: node.me, incarnation: node.incarnation };
-        let (incidents, reports) = IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
-        let writing = reports.run(outside.answers(), node.controller_task.notices(), node.stop.clone());
+        let incarnation = LocalIncarnation {
+            node: node.me,
+            incarnation: node.incarnation,
+        };
+        let (incidents, reports) =
+            IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
+        let writing = reports.run(
+            outside.answers(),
+            node.controller_task.notices(),
+            node.stop.clone(),
+        );
         tasks.optional("the writer of incident reports", writing);
         let components = NodeComponents {
             shared: Arc::clone(shared),
@@ -152,15 +183,21 @@ impl Assembly {
             Arc::clone(outside),
             traffic,
         );
-        tokio::spawn(
-            node.supervisor.transient("the state reconciler", reconciler.run(self.releasing.clone())),
-        )
+        tokio::spawn(node.supervisor.transient(
+            "the state reconciler",
+            reconciler.run(self.releasing.clone()),
+        ))
     }
 
     /// Starts the probes, the reports and the announcements. Returns the monitor that reads their findings.
     fn start_observers(&mut self, recovery: Option<RecoveryNote>) -> ReadinessMonitor {
         let permits = self.start_redis();
-        let Self { loaded, shared, tasks, .. } = self;
+        let Self {
+            loaded,
+            shared,
+            tasks,
+            ..
+        } = self;
         let outside = &shared.outside;
         let (preflight, obstacles) = Preflight::new(Arc::clone(shared), loaded.node.clone());
         tasks.optional("the preflight checks", preflight.run());
@@ -186,11 +223,22 @@ impl Assembly {
         let (node, sessions) = (Arc::clone(&shared.node), shared.sessions.clone());
         let inputs = TaskInputs {
             name: shared.name.clone(),
-            bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
-            instances: self.announced.files(Announcer::new(files.collect::<Vec<_>>())),
+            bootstrap_input: BootstrapInput {
+                spec: loaded.spec.clone(),
+                recovery,
+            },
+            instances: self
+                .announced
+                .files(Announcer::new(files.collect::<Vec<_>>())),
             external_probes: outside.answers(),
             paths,
-            observations: ReportBuilder::new(node, sources, sessions, Arc::clone(outside), findings.clone()),
+            observations: ReportBuilder::new(
+                node,
+                sources,
+                sessions,
+                Arc::clone(outside),
+                findings.clone(),
+            ),
         };
         for task in shared.node.tasks(inputs) {
             tasks.running.spawn(task);
@@ -207,19 +255,35 @@ impl Assembly {
 
     /// Starts the tasks for the local Redis server and this host's Redis endpoint.
     fn start_redis(&mut self) -> Option<PermitIssuer> {
-        let Self { loaded, shared, tasks, .. } = self;
+        let Self {
+            loaded,
+            shared,
+            tasks,
+            ..
+        } = self;
         if loaded.me.kind.serves() {
             let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
-            tasks.running.spawn(shared.node.redis_task(control, shared.redis.beside.clone()));
+            tasks
+                .running
+                .spawn(shared.node.redis_task(control, shared.redis.beside.clone()));
         }
         loaded.node.redis.as_ref()?;
         let (permits, renewals) = shared.node.permit_task();
         tasks.running.spawn(renewals);
-        let (data, issuer, shared) = (loaded.node.data.clone(), permits.clone(), Arc::clone(shared));
+        let (data, issuer, shared) = (
+            loaded.node.data.clone(),
+            permits.clone(),
+            Arc::clone(shared),
+        );
         // Without this link the endpoint stops automatically.
         tasks.optional("the link to the Redis endpoint", async move {
-            if let Err(error) =
-                serve_endpoint(&data, issuer, shared.redis.clone(), shared.node.stop.clone()).await
+            if let Err(error) = serve_endpoint(
+                &data,
+                issuer,
+                shared.redis.clone(),
+                shared.node.stop.clone(),
+            )
+            .await
             {
                 tracing::error!(%error, "Redis endpoint socket could not be opened");
             }
@@ -229,11 +293,18 @@ impl Assembly {
 
     /// Starts the tasks that keep this host's files and rules, and the cluster's secrets, up to date.
     fn start_upkeep(&mut self) {
-        let Self { loaded, shared, tasks, .. } = self;
+        let Self {
+            loaded,
+            shared,
+            tasks,
+            ..
+        } = self;
         let (node, config) = (&shared.node, &loaded.node);
-        let storing = known_spec::keep_stored(config.clone(), node.raft.clone(), node.quorum.clone());
+        let storing =
+            known_spec::keep_stored(config.clone(), node.raft.clone(), node.quorum.clone());
         tasks.optional("the copy of the specification", storing);
-        let storing = exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
+        let storing =
+            exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
         tasks.optional("the copy of the exclusions", storing);
         if loaded.me.kind.votes() {
             let storing = last_activity::keep_stored(config.data.clone(), node.quorum.clone());
@@ -253,40 +324,91 @@ impl Assembly {
             config.dial.clone(),
             &config.instances,
         );
-        tasks.vital("the restart of meeting instances", restarter.run(node.stop.clone()));
-        tasks.vital("the rotation of session ticket keys", ticket_keys::rotate(Arc::clone(shared)));
-        tasks.vital("the report of other histories", founding::report_conflicts(Arc::clone(shared)));
+        tasks.vital(
+            "the restart of meeting instances",
+            restarter.run(node.stop.clone()),
+        );
+        tasks.vital(
+            "the rotation of session ticket keys",
+            ticket_keys::rotate(Arc::clone(shared)),
+        );
+        tasks.vital(
+            "the report of other histories",
+            founding::report_conflicts(Arc::clone(shared)),
+        );
         notifications::start(&config.notify, shared, tasks);
         acme::start(shared, tasks);
     }
 
     fn start_proxy_tasks(&mut self) {
-        let Self { loaded, shared, tasks, .. } = self;
+        let Self {
+            loaded,
+            shared,
+            tasks,
+            ..
+        } = self;
         let Some(host) = &shared.relay else { return };
         let (proxy, stop) = (&host.proxy, &shared.node.stop);
-        tasks.vital("the resolver of dynamic upstreams", dynamic_upstreams::run(Arc::clone(shared)));
+        tasks.vital(
+            "the resolver of dynamic upstreams",
+            dynamic_upstreams::run(Arc::clone(shared)),
+        );
         let replicator = connections::replicator(shared, proxy.clone());
-        tasks.vital("the replication of connections", replicator.run::<TokioRuntime>(stop.clone()));
-        tasks.vital("the review of real traffic", traffic_faults::run(Arc::clone(shared), proxy.clone()));
-        tasks.optional("the history of traffic", shared.traffic_history.clone().record(proxy.clone()));
-        tasks.vital("the check of file roots", file_roots::run(Arc::clone(shared)));
-        tasks.vital("the passive health check", passive::run(proxy.clone(), Arc::clone(shared)));
-        tasks.optional("the review of kept connections", host.clone().review(Arc::clone(shared)));
-        if let Some(program) = loaded.node.program.clone().filter(|_| loaded.me.kind.may_own()) {
-            tasks.vital("the commands of the local program", local_program::run(Arc::clone(shared), program));
+        tasks.vital(
+            "the replication of connections",
+            replicator.run::<TokioRuntime>(stop.clone()),
+        );
+        tasks.vital(
+            "the review of real traffic",
+            traffic_faults::run(Arc::clone(shared), proxy.clone()),
+        );
+        tasks.optional(
+            "the history of traffic",
+            shared.traffic_history.clone().record(proxy.clone()),
+        );
+        tasks.vital(
+            "the check of file roots",
+            file_roots::run(Arc::clone(shared)),
+        );
+        tasks.vital(
+            "the passive health check",
+            passive::run(proxy.clone(), Arc::clone(shared)),
+        );
+        tasks.optional(
+            "the review of kept connections",
+            host.clone().review(Arc::clone(shared)),
+        );
+        if let Some(program) = loaded
+            .node
+            .program
+            .clone()
+            .filter(|_| loaded.me.kind.may_own())
+        {
+            tasks.vital(
+                "the commands of the local program",
+                local_program::run(Arc::clone(shared), program),
+            );
         }
         if loaded.me.kind.may_own() {
-            tasks.optional("the relay's reader of connectivity checks", host.clone().read_ice_checks());
+            tasks.optional(
+                "the relay's reader of connectivity checks",
+                host.clone().read_ice_checks(),
+            );
         }
     }
 
     /// Keeps the connection to the guardian. Returns a token that is cancelled if the guardian does not return.
     fn keep_guardian(&mut self) -> CancellationToken {
         let (node, unguarded) = (&self.shared.node, CancellationToken::new());
-        let Some(guard) = self.shared.guard.clone() else { return unguarded };
+        let Some(guard) = self.shared.guard.clone() else {
+            return unguarded;
+        };
         // Without a guardian the node holds no address and extends no lease. It gives up its leases before
         // they expire, and can then wait longer.
-        let timeouts = GuardianTimeouts { fit: self.loaded.spec.timing().lease / 2, alive: GUARDIAN_TIMEOUT };
+        let timeouts = GuardianTimeouts {
+            fit: self.loaded.spec.timing().lease / 2,
+            alive: GUARDIAN_TIMEOUT,
+        };
         let (context, ending) = (Arc::clone(node), self.ending.clone());
         let missing = move |is_missing| {
             if !ending.is_cancelled() {
@@ -301,7 +423,8 @@ impl Assembly {
             unguarded.clone(),
         );
         self.tasks.running.spawn_on(
-            node.supervisor.transient("the connection to the guardian", keeping),
+            node.supervisor
+                .transient("the connection to the guardian", keeping),
             &urgent_runtime(),
         );
         unguarded
@@ -326,12 +449,20 @@ impl Assembly {
         };
         let traffic = self.shared.relay.as_ref().map(HostRelay::traffic);
         let end = shut_down(&self.shared.node, traffic.as_ref(), cause, release);
-        let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_TIMEOUT } else { END_TIMEOUT };
+        let timeout = if matches!(why, Err(NodeError::Task(_))) {
+            BROKEN_END_TIMEOUT
+        } else {
+            END_TIMEOUT
+        };
         if tokio::time::timeout(timeout, end).await.is_err() {
             tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
             // Only the exit of this process releases them, so it must not stay for its connections.
             why = why.and_then(|order| {
-                order.map_or(Ok(None), |_| Err(NodeError::Reload("the node did not stop in time".to_owned())))
+                order.map_or(Ok(None), |_| {
+                    Err(NodeError::Reload(
+                        "the node did not stop in time".to_owned(),
+                    ))
+                })
             });
         }
         self.shared.node.stop.cancel();

@@ -22,9 +22,16 @@ pub(crate) enum CommandError {
     #[error("`{program}`: {source}")]
     Start { program: String, source: io::Error },
     #[error("`{program}` ended with {status}{}{stderr}", if stderr.is_empty() { "" } else { ": " })]
-    Failed { program: String, status: ExitStatus, stderr: String },
+    Failed {
+        program: String,
+        status: ExitStatus,
+        stderr: String,
+    },
     #[error("`{program}` took longer than {limit}")]
-    Late { program: String, limit: HumanDuration },
+    Late {
+        program: String,
+        limit: HumanDuration,
+    },
 }
 
 /// Kills an unfinished command with all its children. A finished one may have started a server.
@@ -32,7 +39,11 @@ struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        if let Some(id) = self.0.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+        if let Some(id) = self
+            .0
+            .id()
+            .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
+        {
             kill_process_group(id, Signal::KILL).ok(); // fails only if the group has ended
         }
     }
@@ -44,16 +55,32 @@ pub(crate) async fn run(
     limit: Duration,
 ) -> Result<(), CommandError> {
     let mut command = Command::new(program);
-    command.args(arguments).envs(variables.iter().cloned()).process_group(0);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let failed = |source| CommandError::Start { program: program.clone(), source };
+    command
+        .args(arguments)
+        .envs(variables.iter().cloned())
+        .process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
+    let failed = |source| CommandError::Start {
+        program: program.clone(),
+        source,
+    };
     let mut group = ProcessGroup(command.spawn().map_err(failed)?);
     let (pipe, mut first_line) = (group.0.stderr.take(), Vec::new());
     let status = {
         // The command would block on a full pipe, so all its output is read.
         let reading = async {
-            let Some(mut pipe) = pipe.map(BufReader::new) else { return };
-            drop((&mut pipe).take(STDERR_BYTES_MAX).read_until(b'\n', &mut first_line).await);
+            let Some(mut pipe) = pipe.map(BufReader::new) else {
+                return;
+            };
+            drop(
+                (&mut pipe)
+                    .take(STDERR_BYTES_MAX)
+                    .read_until(b'\n', &mut first_line)
+                    .await,
+            );
             drop(tokio::io::copy_buf(&mut pipe, &mut tokio::io::sink()).await);
         };
         let (mut reading, mut waiting) = (pin!(reading), pin!(timeout(limit, group.0.wait())));
@@ -65,13 +92,20 @@ pub(crate) async fn run(
             }
         }
     };
-    let late = |_| CommandError::Late { program: program.clone(), limit: HumanDuration(limit) };
+    let late = |_| CommandError::Late {
+        program: program.clone(),
+        limit: HumanDuration(limit),
+    };
     let status = status.map_err(late)?.map_err(failed)?;
     if status.success() {
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&first_line).trim_end().to_owned();
-    Err(CommandError::Failed { program: program.clone(), status, stderr })
+    Err(CommandError::Failed {
+        program: program.clone(),
+        status,
+        stderr,
+    })
 }
 
 #[cfg(test)]
@@ -81,11 +115,18 @@ mod tests {
     #[tokio::test]
     async fn a_command_that_hangs_is_killed_with_its_children() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let line = CommandLine::try_from("sh -c 'sleep 600 & echo $! > $FILE; wait'".to_owned()).unwrap();
-        let result = run(&line, &[("FILE", file.path().display().to_string())], Duration::from_secs(2)).await;
+        let line =
+            CommandLine::try_from("sh -c 'sleep 600 & echo $! > $FILE; wait'".to_owned()).unwrap();
+        let result = run(
+            &line,
+            &[("FILE", file.path().display().to_string())],
+            Duration::from_secs(2),
+        )
+        .await;
         assert_eq!(result.unwrap_err().to_string(), "`sh` took longer than 2s");
         let child = std::fs::read_to_string(file.path()).unwrap();
-        let arguments = || std::fs::read(format!("/proc/{}/cmdline", child.trim())).unwrap_or_default();
+        let arguments =
+            || std::fs::read(format!("/proc/{}/cmdline", child.trim())).unwrap_or_default();
         twinsite_test_support::until("the end of the child", || arguments().is_empty()).await;
     }
 }

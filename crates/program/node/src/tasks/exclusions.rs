@@ -32,7 +32,10 @@ pub(super) fn is_removed(shared: &NodeShared) -> bool {
 pub(super) async fn keep_stored(data: PathBuf, check: MembershipCheck) {
     let mut changes = check.subscribe();
     loop {
-        let (text, path) = (exclusions_file::to_text(&changes.borrow_and_update()), data.join(FILE));
+        let (text, path) = (
+            exclusions_file::to_text(&changes.borrow_and_update()),
+            data.join(FILE),
+        );
         // No sync is needed, because each start writes the file again.
         let store = spawn_blocking(move || {
             let new = path.with_added_extension("new");
@@ -54,7 +57,10 @@ pub(crate) async fn follow_stored(data: PathBuf, check: MembershipCheck) {
     loop {
         let path = data.join(FILE);
         let read = spawn_blocking(move || {
-            let modified = path.metadata().and_then(|file| Ok((file.modified()?, file.len()))).ok();
+            let modified = path
+                .metadata()
+                .and_then(|file| Ok((file.modified()?, file.len())))
+                .ok();
             (modified != read_at).then(|| Some((modified, exclusions_file::read(&path).ok()?)))?
         });
         if let Ok(Some((modified, exclusions))) = read.await {

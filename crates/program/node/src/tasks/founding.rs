@@ -19,7 +19,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(super) async fn wait_for_founding(loaded: &HostConfig, raft: &Raft) -> Result<(), NodeError> {
     let mut status = raft.status();
     if !loaded.me.kind.votes() && status.borrow().members.is_empty() {
-        return Err(NodeError::Usage(format!("bootstrap: {}", MembershipError::NotAmongMembers)));
+        return Err(NodeError::Usage(format!(
+            "bootstrap: {}",
+            MembershipError::NotAmongMembers
+        )));
     }
     let founded = status.wait_for(|status| !status.members.is_empty() || status.stopped.is_some());
     drop(tokio::time::timeout(2 * loaded.spec.timing().election_max, founded).await);
@@ -32,7 +35,10 @@ pub(super) async fn report_conflicts(shared: Arc<NodeShared>) {
     loop {
         record_success();
         looks.tick().await;
-        let (state, leads) = (shared.node.raft.state(), shared.node.raft.status().borrow().is_leader);
+        let (state, leads) = (
+            shared.node.raft.state(),
+            shared.node.raft.status().borrow().is_leader,
+        );
         let spec = state.spec.as_ref().filter(|_| leads);
         let why = spec.and_then(|spec| describe(spec, &shared.node.raft.peer_conflicts()));
         shared.node.faults.set(FaultKind::History, why);

@@ -13,13 +13,15 @@ const FILE: &str = "lives";
 /// earlier one.
 pub(super) fn begin(data: &Path, used: bool) -> Result<Incarnation, ChecksumFileError> {
     let before: u32 = match checksum_file::read(data, FILE)? {
-        Some(text) => text
-            .parse()
-            .map_err(|_| ChecksumFileError::Damaged(format!("{FILE}: the file contains no number")))?,
+        Some(text) => text.parse().map_err(|_| {
+            ChecksumFileError::Damaged(format!("{FILE}: the file contains no number"))
+        })?,
         None if used => return Err(ChecksumFileError::Damaged(format!("{FILE} is missing"))),
         None => 0,
     };
-    let count = before.checked_add(1).ok_or_else(|| io::Error::other("too many incarnations"))?;
+    let count = before
+        .checked_add(1)
+        .ok_or_else(|| io::Error::other("too many incarnations"))?;
     checksum_file::write(data, FILE, &count.to_string())?;
     let random = getrandom::u32().map_err(io::Error::other)?;
     Ok(Incarnation(u64::from(count) << 32 | u64::from(random)))
@@ -39,9 +41,15 @@ mod tests {
         let whole = std::fs::read_to_string(&path).unwrap();
         for damaged in [whole.replacen('2', "1", 1), "2\n".to_owned(), String::new()] {
             std::fs::write(&path, damaged).unwrap();
-            assert!(matches!(begin(folder.path(), true), Err(ChecksumFileError::Damaged(_))));
+            assert!(matches!(
+                begin(folder.path(), true),
+                Err(ChecksumFileError::Damaged(_))
+            ));
         }
         std::fs::remove_file(&path).unwrap();
-        assert!(matches!(begin(folder.path(), true), Err(ChecksumFileError::Damaged(_))));
+        assert!(matches!(
+            begin(folder.path(), true),
+            Err(ChecksumFileError::Damaged(_))
+        ));
     }
 }

@@ -21,10 +21,13 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
         tokio::time::sleep(INTERVAL).await;
         let state = raft.state();
         // Until it knows of a quorum, a starting node may have an older state than the files.
-        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
+        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft))
+        {
             continue;
         }
-        let Some(spec) = state.spec_as_written().cloned() else { continue };
+        let Some(spec) = state.spec_as_written().cloned() else {
+            continue;
+        };
         let (config, me, is_first) = (Arc::clone(&config), raft.node(), stored.is_none());
         let store = tokio::task::spawn_blocking(move || {
             EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;

@@ -14,8 +14,14 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Tells `quorum` for how long this host has been inactive at least.
 pub(super) fn load(data: &Path, quorum: &QuorumWatch) {
-    if let Some(stored) = checksum_file::read(data, FILE).ok().flatten().and_then(|text| text.parse().ok()) {
-        quorum.set_inactive_before_start(TokioRuntime::wall_now().since(WallTime(stored).plus(INTERVAL)));
+    if let Some(stored) = checksum_file::read(data, FILE)
+        .ok()
+        .flatten()
+        .and_then(|text| text.parse().ok())
+    {
+        quorum.set_inactive_before_start(
+            TokioRuntime::wall_now().since(WallTime(stored).plus(INTERVAL)),
+        );
     }
 }
 
@@ -23,13 +29,24 @@ pub(super) fn load(data: &Path, quorum: &QuorumWatch) {
 pub(super) async fn keep_stored(data: PathBuf, quorum: QuorumWatch) {
     let mut stored = None;
     loop {
-        tokio::time::sleep(if stored.is_some() { INTERVAL } else { INTERVAL / 8 }).await;
-        let Some(active) = quorum.active_at().filter(|active| stored != Some(*active)) else { continue };
-        let (data, at) =
-            (data.clone(), TokioRuntime::wall_now().minus(TokioRuntime::boot_now().since(active)));
+        tokio::time::sleep(if stored.is_some() {
+            INTERVAL
+        } else {
+            INTERVAL / 8
+        })
+        .await;
+        let Some(active) = quorum.active_at().filter(|active| stored != Some(*active)) else {
+            continue;
+        };
+        let (data, at) = (
+            data.clone(),
+            TokioRuntime::wall_now().minus(TokioRuntime::boot_now().since(active)),
+        );
         // The check of the disk reports a write that fails.
-        if let Ok(Ok(())) =
-            tokio::task::spawn_blocking(move || checksum_file::write(&data, FILE, &at.0.to_string())).await
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || {
+            checksum_file::write(&data, FILE, &at.0.to_string())
+        })
+        .await
         {
             record_success();
         }

@@ -19,23 +19,42 @@ fn leader(shared: &NodeShared) -> Option<NodeId> {
 /// committed twice, so it must be idempotent or name the revision that it expects.
 pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revision, String> {
     loop {
-        let at = shared.node.controller_task.proposal_time::<TokioRuntime>().await;
+        let at = shared
+            .node
+            .controller_task
+            .proposal_time::<TokioRuntime>()
+            .await;
         let proposal = Proposal::by_controller(at, command.clone());
         let outcome = match leader(shared) {
             Some(leader) if leader == shared.node.me => {
                 let applied =
-                    tokio::time::timeout(ATTEMPT_TIMEOUT, shared.node.raft.propose(&proposal)).await;
+                    tokio::time::timeout(ATTEMPT_TIMEOUT, shared.node.raft.propose(&proposal))
+                        .await;
                 let applied = applied.ok().and_then(Result::ok);
                 applied.map(|applied| {
-                    applied.result.map(|_| applied.revision).map_err(|refusal| refusal.to_string())
+                    applied
+                        .result
+                        .map(|_| applied.revision)
+                        .map_err(|refusal| refusal.to_string())
                 })
             }
-            Some(leader) => shared.node.peers.propose_command(leader, &proposal, ATTEMPT_TIMEOUT).await.ok(),
+            Some(leader) => shared
+                .node
+                .peers
+                .propose_command(leader, &proposal, ATTEMPT_TIMEOUT)
+                .await
+                .ok(),
             None => None,
         };
         if let Some(outcome) = outcome {
             let revision = outcome?;
-            while shared.node.raft.wait_applied(LogIndex(revision.0), ATTEMPT_TIMEOUT).await.is_err() {
+            while shared
+                .node
+                .raft
+                .wait_applied(LogIndex(revision.0), ATTEMPT_TIMEOUT)
+                .await
+                .is_err()
+            {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             return Ok(revision);
@@ -49,11 +68,21 @@ pub(super) async fn catch_up(shared: &NodeShared) {
     loop {
         let index = match leader(shared) {
             Some(leader) if leader == shared.node.me => shared.node.raft.read_index().await.ok(),
-            Some(leader) => shared.node.peers.read_index(leader, ATTEMPT_TIMEOUT).await.ok(),
+            Some(leader) => shared
+                .node
+                .peers
+                .read_index(leader, ATTEMPT_TIMEOUT)
+                .await
+                .ok(),
             None => None,
         };
         if let Some(index) = index
-            && shared.node.raft.wait_applied(index, ATTEMPT_TIMEOUT).await.is_ok()
+            && shared
+                .node
+                .raft
+                .wait_applied(index, ATTEMPT_TIMEOUT)
+                .await
+                .is_ok()
             && !shared.credentials.is_excluded()
         {
             return;

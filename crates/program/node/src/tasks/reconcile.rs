@@ -46,13 +46,23 @@ impl NodeComponents {
     /// number of drills.
     fn log_drill(&self, event: &Event) {
         match event {
-            Event::DrillBegan { drill, name, by, runner, until } => {
+            Event::DrillBegan {
+                drill,
+                name,
+                by,
+                runner,
+                until,
+            } => {
                 tracing::warn!(%drill, name, by, %runner, %until, "drill started");
             }
             Event::DrillStopped { drill, by, reason } => {
                 tracing::warn!(%drill, by, reason, "drill abort requested");
             }
-            Event::DrillEnded { drill, name, outcome } => {
+            Event::DrillEnded {
+                drill,
+                name,
+                outcome,
+            } => {
                 let outcome = outcome.as_str();
                 tracing::warn!(%drill, name, outcome, "drill ended");
                 if self.shared.node.raft.status().borrow().is_leader {
@@ -65,12 +75,14 @@ impl NodeComponents {
 
     /// Installs the rules of an address that this node may hold on an interface.
     fn prepare_address(&self, ip: &FloatingIpSpec, state: &State) {
-        let is_candidate = state
-            .spec
-            .as_ref()
-            .is_some_and(|spec| spec.candidates(ip).any(|node| node.id == self.shared.node.me));
-        if let Some(interface) =
-            self.config.interface(ip).filter(|_| is_candidate && !ip.provider.is_routed())
+        let is_candidate = state.spec.as_ref().is_some_and(|spec| {
+            spec.candidates(ip)
+                .any(|node| node.id == self.shared.node.me)
+        });
+        if let Some(interface) = self
+            .config
+            .interface(ip)
+            .filter(|_| is_candidate && !ip.provider.is_routed())
         {
             floating_ip_deps::prepare_address(ip, interface, state.format);
         }
@@ -84,7 +96,12 @@ impl NodeHooks for NodeComponents {
 
     fn publish(&mut self, change: &StateChange) {
         let (revision, wall) = (change.revision, change.state.wall);
-        self.hub.publish(revision, wall, change.events.clone(), Arc::clone(&change.state));
+        self.hub.publish(
+            revision,
+            wall,
+            change.events.clone(),
+            Arc::clone(&change.state),
+        );
         self.incidents.send_change(change);
         super::traffic::acme::report(&change.events);
         change.events.iter().for_each(|event| self.log_drill(event));
@@ -94,9 +111,10 @@ impl NodeHooks for NodeComponents {
         self.shared.node.peers.update(spec);
         if let Some(host) = &self.shared.relay {
             host.configure(spec);
-            self.shared
-                .probes
-                .configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
+            self.shared.probes.configure(
+                &spec.health,
+                spec.upstreams.iter().map(UpstreamTarget::of).collect(),
+            );
         }
         self.announced.configure(spec);
         self.providers.follow(spec, &self.shared.node);
@@ -107,11 +125,15 @@ impl NodeHooks for NodeComponents {
     fn follow(&mut self, before: &State, state: &State, arrivals: &Arrivals) {
         if let Some(proxy) = &self.shared.proxy {
             proxy.publish(state);
-            self.shared.published.store(state.revision.0, Ordering::Release);
+            self.shared
+                .published
+                .store(state.revision.0, Ordering::Release);
         }
-        self.rejoining.follow(before, state, arrivals, self.shared.proxy.as_ref());
+        self.rejoining
+            .follow(before, state, arrivals, self.shared.proxy.as_ref());
         if let Some(host) = &self.shared.relay {
-            self.moved_calls.follow(state, arrivals, host, self.shared.node.me);
+            self.moved_calls
+                .follow(state, arrivals, host, self.shared.node.me);
         }
         if before.moves != state.moves {
             self.media.moved(state);
@@ -124,13 +146,27 @@ impl NodeHooks for NodeComponents {
     }
 
     fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps> {
-        let (Some(host), Some(guard)) = (&self.shared.relay, &self.shared.guard) else { return None };
+        let (Some(host), Some(guard)) = (&self.shared.relay, &self.shared.guard) else {
+            return None;
+        };
         if ip.provider.is_routed() {
             let interface = self.config.permanent_interface(ip);
-            return Some(floating_ip_deps::routed_deps(ip, interface, host, guard, &self.shared));
+            return Some(floating_ip_deps::routed_deps(
+                ip,
+                interface,
+                host,
+                guard,
+                &self.shared,
+            ));
         }
         self.prepare_address(ip, &self.shared.node.raft.state());
-        Some(floating_ip_deps::leased_deps(ip, self.config.interface(ip), host, guard, &self.shared))
+        Some(floating_ip_deps::leased_deps(
+            ip,
+            self.config.interface(ip),
+            host,
+            guard,
+            &self.shared,
+        ))
     }
 
     fn reset_earlier_clients(&mut self, ip: &FloatingIpSpec, token: Token) {
@@ -143,10 +179,17 @@ impl NodeHooks for NodeComponents {
     }
 
     fn abort_connections(&mut self, stale: StaleConnections) {
-        tokio::task::spawn_blocking(move || match abort_connections(&stale.servers, &stale.clients) {
-            Ok(0) => {}
-            Ok(count) => tracing::info!(count, "connections of a lost owner to local upstreams aborted"),
-            Err(error) => tracing::warn!(%error, "aborting the connections of a lost owner failed"),
+        tokio::task::spawn_blocking(move || {
+            match abort_connections(&stale.servers, &stale.clients) {
+                Ok(0) => {}
+                Ok(count) => tracing::info!(
+                    count,
+                    "connections of a lost owner to local upstreams aborted"
+                ),
+                Err(error) => {
+                    tracing::warn!(%error, "aborting the connections of a lost owner failed")
+                }
+            }
         });
     }
 }

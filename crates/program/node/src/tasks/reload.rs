@@ -34,8 +34,10 @@ pub struct Reloaded {
 pub async fn reload(config_file: &Path) -> Result<Reloaded, NodeError> {
     // Files that this program cannot use must not stop the running node. systemd passes no credentials to a reload.
     let loaded = config::load(config_file)?;
-    let program =
-        std::env::current_exe().map_err(|source| NodeError::System { what: "find this program", source })?;
+    let program = std::env::current_exe().map_err(|source| NodeError::System {
+        what: "find this program",
+        source,
+    })?;
     let mut stream = ControlStream::connect(&loaded.node.data).await.map_err(|error| {
         let socket = protocol::socket_path(&loaded.node.data);
         NodeError::Reload(format!(
@@ -46,16 +48,22 @@ pub async fn reload(config_file: &Path) -> Result<Reloaded, NodeError> {
     match stream.call(&Request::Reload { program }).await {
         Ok(Response::Reloaded(reloaded)) => Ok(reloaded),
         Ok(Response::Failed(why)) => Err(NodeError::Reload(why)),
-        Ok(Response::Close(_) | Response::Review { .. } | Response::Tasks(_)) | Err(_) => {
-            Err(NodeError::Reload("the node ended during the reload; see its log".to_owned()))
-        }
+        Ok(Response::Close(_) | Response::Review { .. } | Response::Tasks(_)) | Err(_) => Err(
+            NodeError::Reload("the node ended during the reload; see its log".to_owned()),
+        ),
     }
 }
 
 /// Returns the table of the tasks of the node with this data directory. It needs no quorum and no certificate.
 pub async fn task_table(data: &Path) -> std::io::Result<Vec<TaskStatus>> {
-    match ControlStream::connect(data).await?.call(&Request::Tasks).await? {
+    match ControlStream::connect(data)
+        .await?
+        .call(&Request::Tasks)
+        .await?
+    {
         Response::Tasks(tasks) => Ok(tasks),
-        other => Err(std::io::Error::other(format!("unexpected response: {other:?}"))),
+        other => Err(std::io::Error::other(format!(
+            "unexpected response: {other:?}"
+        ))),
     }
 }

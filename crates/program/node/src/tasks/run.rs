@@ -24,7 +24,9 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use twinsite_acme::KeyStore;
 use twinsite_announce::forget_tokens;
-use twinsite_cluster_tasks::{Connections, ExternalProber, NodeContext, ProviderStatusMap, RecoveryNote};
+use twinsite_cluster_tasks::{
+    Connections, ExternalProber, NodeContext, ProviderStatusMap, RecoveryNote,
+};
 use twinsite_consensus::{DiskError, RedbDisk};
 use twinsite_health::UpstreamProbes;
 use twinsite_model::{Generation, Incarnation};
@@ -49,12 +51,18 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let (urgent, ordinary) = urgent::start_runtimes()?;
     let lasting = urgent::start_relay_runtime()?;
     let ended = lasting.block_on(async { cancel_on_signal() })?;
-    let result = ordinary.block_on(run_node(config_file, loaded, credentials, lasting.handle(), ended));
+    let result = ordinary.block_on(run_node(
+        config_file,
+        loaded,
+        credentials,
+        lasting.handle(),
+        ended,
+    ));
     ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
     urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
     // The node's listeners have closed with its tasks, so a successor can start.
-    let result =
-        result.and_then(|remainder| remainder.map_or(Ok(()), |remainder| lasting.block_on(remainder)));
+    let result = result
+        .and_then(|remainder| remainder.map_or(Ok(()), |remainder| lasting.block_on(remainder)));
     lasting.shutdown_timeout(RUNTIME_END_TIMEOUT);
     result
 }
@@ -71,7 +79,11 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
         tracing::warn!("{shortage}");
     }
     let connections = descriptors.connections_max().min(allowed);
-    tracing::info!(descriptors = descriptors.max(), connections, "concurrent client limit");
+    tracing::info!(
+        descriptors = descriptors.max(),
+        connections,
+        "concurrent client limit"
+    );
 }
 
 /// Runs a node from start-up to shutdown. After a reload, it returns the work that remains for the runtime `lasting`.
@@ -84,12 +96,20 @@ async fn run_node(
 ) -> Result<Option<LocalBoxFuture<'static, Result<(), NodeError>>>, NodeError> {
     tokio::spawn(service_manager::send_watchdog_pings().boxed());
     let data = loaded.node.data.clone();
-    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
+    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data {
+        path: data.clone(),
+        source,
+    })?;
     let provider_clients = ProviderClients::new(&loaded.node.provider)?;
     let listeners = NodeListeners::bind(&loaded).await?;
-    let recovery = read_recovery_note(&data)?.or_else(|| restore_note(loaded.node.first_generation));
+    let recovery =
+        read_recovery_note(&data)?.or_else(|| restore_note(loaded.node.first_generation));
     if !data.join(RedbDisk::FILE).exists() {
-        let files = loaded.node.instances.iter().map(|instance| instance.announced_file.as_path());
+        let files = loaded
+            .node
+            .instances
+            .iter()
+            .map(|instance| instance.announced_file.as_path());
         if let Err(error) = forget_tokens(files) {
             tracing::warn!(%error, "the token of an earlier cluster could not be removed");
         }
@@ -122,7 +142,13 @@ async fn run_node(
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
     let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
     super::last_activity::load(&data, &node.quorum);
-    renewal::start(&credentials, &peers, transport, &node.supervisor, &node.stop);
+    renewal::start(
+        &credentials,
+        &peers,
+        transport,
+        &node.supervisor,
+        &node.stop,
+    );
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
@@ -136,16 +162,28 @@ async fn run_node(
         runtime: Handle::current(),
     };
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
-    let start_relay =
-        |proxy| HostRelay::start(&loaded, proxy, credentials.clone(), &node.supervisor, lasting);
+    let start_relay = |proxy| {
+        HostRelay::start(
+            &loaded,
+            proxy,
+            credentials.clone(),
+            &node.supervisor,
+            lasting,
+        )
+    };
     let shared = Arc::new(NodeShared {
         name: loaded.me.name.clone(),
         sessions,
         connections: Connections::default(),
         relay: proxy.clone().map(start_relay),
         proxy,
-        probes: Arc::new(UpstreamProbes::start(loaded.node.dial.clone(), loaded.me.id.0)),
-        outside: Arc::new(ExternalProber::new(Arc::new(KernelProbeSender::new(loaded.node.dial.clone())))),
+        probes: Arc::new(UpstreamProbes::start(
+            loaded.node.dial.clone(),
+            loaded.me.id.0,
+        )),
+        outside: Arc::new(ExternalProber::new(Arc::new(KernelProbeSender::new(
+            loaded.node.dial.clone(),
+        )))),
         guard,
         provider_clients,
         traffic_history: TrafficHistory::default(),
@@ -157,32 +195,53 @@ async fn run_node(
         published: Arc::default(),
         node,
     });
-    let order =
-        Box::pin(run_until_stopped(config_file, loaded, recovery, &shared, listeners, &ended)).await?;
+    let order = Box::pin(run_until_stopped(
+        config_file,
+        loaded,
+        recovery,
+        &shared,
+        listeners,
+        &ended,
+    ))
+    .await?;
     Ok(order.map(|order| Predecessor::succeed(&shared, data, order, lasting, ended).boxed_local()))
 }
 
 fn begin_incarnation(data: &Path) -> Result<Incarnation, NodeError> {
     let used = data.join(RedbDisk::FILE).exists();
     incarnation::begin(data, used).map_err(|error| match error {
-        ChecksumFileError::Io(source) => NodeError::Data { path: data.to_owned(), source },
-        ChecksumFileError::Damaged(what) => {
-            NodeError::Disk(DiskError::Damaged { path: data.display().to_string(), what })
-        }
+        ChecksumFileError::Io(source) => NodeError::Data {
+            path: data.to_owned(),
+            source,
+        },
+        ChecksumFileError::Damaged(what) => NodeError::Disk(DiskError::Damaged {
+            path: data.display().to_string(),
+            what,
+        }),
     })
 }
 
 fn read_recovery_note(data: &Path) -> Result<Option<RecoveryNote>, NodeError> {
     recovery_note::read(data).map_err(|error| match error {
-        ChecksumFileError::Io(source) => NodeError::Data { path: data.to_owned(), source },
-        ChecksumFileError::Damaged(what) => NodeError::DamagedNote { path: data.to_owned(), what },
+        ChecksumFileError::Io(source) => NodeError::Data {
+            path: data.to_owned(),
+            source,
+        },
+        ChecksumFileError::Damaged(what) => NodeError::DamagedNote {
+            path: data.to_owned(),
+            what,
+        },
     })
 }
 
 /// Returns a recovery note for a restored cluster, so that it records its generation as a recovered one does.
 /// The note has no effect once that is recorded.
 fn restore_note(generation: Generation) -> Option<RecoveryNote> {
-    (generation > Generation(1)).then(|| RecoveryNote { generation, lost: Vec::new(), attested: false })
+    (generation > Generation(1)).then(|| RecoveryNote {
+        generation,
+        lost: Vec::new(),
+        attested: false,
+    })
 }
 
 fn start_proxy(

@@ -55,11 +55,12 @@ pub(super) struct NodeListeners {
 impl NodeListeners {
     /// Binds the addresses.
     pub(super) async fn bind(loaded: &HostConfig) -> Result<Self, NodeError> {
-        let peer = listen_with_small_segments(loaded.me.peer).map_err(|source| NodeError::Bind {
-            key: "node.peer",
-            address: loaded.me.peer,
-            source,
-        })?;
+        let peer =
+            listen_with_small_segments(loaded.me.peer).map_err(|source| NodeError::Bind {
+                key: "node.peer",
+                address: loaded.me.peer,
+                source,
+            })?;
         let api = bind("node.api", loaded.me.api).await?;
         let metrics = match &loaded.node.metrics {
             Some(config) => {
@@ -73,12 +74,23 @@ impl NodeListeners {
             Some(config) => Some(bind("announce.listen", config.listen).await?),
             None => None,
         };
-        Ok(Self { peer, api, metrics, announce })
+        Ok(Self {
+            peer,
+            api,
+            metrics,
+            announce,
+        })
     }
 }
 
 async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, NodeError> {
-    TcpListener::bind(address).await.map_err(|source| NodeError::Bind { key, address, source })
+    TcpListener::bind(address)
+        .await
+        .map_err(|source| NodeError::Bind {
+            key,
+            address,
+            source,
+        })
 }
 
 /// Starts the servers, which run until the node stops.
@@ -110,53 +122,90 @@ pub(super) fn start(
     let callers = CallerAuthoriser::new(cluster.clone(), shared.node.raft.clone());
     let peers = server()
         .concurrency_limit_per_connection(CONCURRENCY_MAX)
-        .layer(InterceptorLayer::new(callers.clone().interceptor(Port::Peer)))
-        .add_service(service(shared.node.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
+        .layer(InterceptorLayer::new(
+            callers.clone().interceptor(Port::Peer),
+        ))
+        .add_service(service(
+            shared.node.raft.inbound(),
+            PeerCheck::Certificate(cluster.clone()),
+        ))
         .add_service(peer::serve(local));
-    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials, Port::Peer)?
-        .inspect_ok(|_| record_success());
+    let accepted = secured(
+        incoming(listeners.peer, "peer"),
+        &shared.credentials,
+        Port::Peer,
+    )?
+    .inspect_ok(|_| record_success());
     let (relay, keepers) = (shared.relay.clone(), callers.clone());
-    let accepted =
-        accepted.try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &keepers))));
+    let accepted = accepted
+        .try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &keepers))));
     let stopped = stop.clone().cancelled_owned();
     // With one type for both streams, the program has only one copy of the large server.
     let serving = supervisor.permanent("the peer server", async move {
-        if let Err(error) = peers.serve_with_incoming_shutdown(accepted.boxed(), stopped).await {
+        if let Err(error) = peers
+            .serve_with_incoming_shutdown(accepted.boxed(), stopped)
+            .await
+        {
             tracing::error!(%error, "peer server failed");
         }
     });
     tasks.running.spawn_on(serving, &urgent_runtime());
 
-    let access =
-        ClusterAccess { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
-    let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access, loaded.node.clone()));
+    let access = ClusterAccess {
+        cluster,
+        credentials: shared.credentials.clone(),
+        dial: loaded.node.dial.clone(),
+    };
+    let backend = Arc::new(NodeBackend::new(
+        Arc::clone(shared),
+        access,
+        loaded.node.clone(),
+    ));
     let (health, health_service) = tonic_health::server::health_reporter();
     let health_service = health_service.max_decoding_message_size(NAME_REQUEST_BYTES_MAX);
-    tasks.vital("the health service", report_serving_status(Arc::clone(&backend), health));
+    tasks.vital(
+        "the health service",
+        report_serving_status(Arc::clone(&backend), health),
+    );
     let known = callers.clone();
     let caller = Arc::new(move |certificates: &[_]| known.caller(certificates));
-    let routes = twinsite_api::routes(backend, hub, caller, with_reflection(Routes::new(health_service))?);
+    let routes = twinsite_api::routes(
+        backend,
+        hub,
+        caller,
+        with_reflection(Routes::new(health_service))?,
+    );
     // The routes limit the calls of each certificate. A queue in front of them would hold unchecked requests.
     let api = server()
         .max_concurrent_streams(API_STREAMS_MAX)
         .accept_http1(true)
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes);
-    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials, Port::Api)?
-        .inspect_ok(|_| record_success());
+    let accepted = secured(
+        incoming(listeners.api, "api"),
+        &shared.credentials,
+        Port::Api,
+    )?
+    .inspect_ok(|_| record_success());
     let stopped = stop.clone().cancelled_owned();
-    tasks.running.spawn(supervisor.permanent("the API server", async move {
-        if let Err(error) = api.serve_with_incoming_shutdown(accepted.boxed(), stopped).await {
-            tracing::error!(%error, "API server failed");
-        }
-    }));
+    tasks
+        .running
+        .spawn(supervisor.permanent("the API server", async move {
+            if let Err(error) = api
+                .serve_with_incoming_shutdown(accepted.boxed(), stopped)
+                .await
+            {
+                tracing::error!(%error, "API server failed");
+            }
+        }));
 
     if let Some(listener) = listeners.announce {
         let answering = announced.serve(listener, stop.clone());
         tasks.vital("the endpoint for meeting instances", answering);
     }
     if let Some((listener, handle)) = listeners.metrics {
-        let (shared, readiness, stop) = (Arc::clone(shared), shared.readiness.clone(), stop.clone());
+        let (shared, readiness, stop) =
+            (Arc::clone(shared), shared.readiness.clone(), stop.clone());
         let server = metrics::serve(listener, handle, shared, readiness, stop);
         tasks.vital("the metrics listener", server);
     }
@@ -188,11 +237,22 @@ fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
             .register_encoded_file_descriptor_set(twinsite_api::ERROR_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let failed = |error| NodeError::System { what: "describe the API", source: std::io::Error::other(error) };
+    let failed = |error| NodeError::System {
+        what: "describe the API",
+        source: std::io::Error::other(error),
+    };
     Ok(routes
-        .add_service(builder().build_v1().map_err(failed)?.max_decoding_message_size(NAME_REQUEST_BYTES_MAX))
         .add_service(
-            builder().build_v1alpha().map_err(failed)?.max_decoding_message_size(NAME_REQUEST_BYTES_MAX),
+            builder()
+                .build_v1()
+                .map_err(failed)?
+                .max_decoding_message_size(NAME_REQUEST_BYTES_MAX),
+        )
+        .add_service(
+            builder()
+                .build_v1alpha()
+                .map_err(failed)?
+                .max_decoding_message_size(NAME_REQUEST_BYTES_MAX),
         ))
 }
 

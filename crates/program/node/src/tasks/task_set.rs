@@ -15,18 +15,38 @@ pub(super) struct TaskSet {
 
 impl TaskSet {
     pub(super) fn new(supervisor: Supervisor, stop: CancellationToken) -> Self {
-        Self { running: JoinSet::new(), supervisor, stop }
+        Self {
+            running: JoinSet::new(),
+            supervisor,
+            stop,
+        }
     }
 
     /// Runs a task until the node stops. The node exits if the task ends earlier.
-    pub(super) fn vital(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.stop.clone().run_until_cancelled_owned(task.boxed()).map(drop);
+    pub(super) fn vital(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let task = self
+            .stop
+            .clone()
+            .run_until_cancelled_owned(task.boxed())
+            .map(drop);
         self.running.spawn(self.supervisor.permanent(name, task));
     }
 
     /// Runs a task until the node stops. The node continues if the task ends earlier.
-    pub(super) fn optional(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.stop.clone().run_until_cancelled_owned(task.boxed()).map(drop);
+    pub(super) fn optional(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let task = self
+            .stop
+            .clone()
+            .run_until_cancelled_owned(task.boxed())
+            .map(drop);
         self.running.spawn(self.supervisor.optional(name, task));
     }
 }

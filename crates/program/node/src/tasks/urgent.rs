@@ -30,8 +30,15 @@ const RELAY_EVENT_INTERVAL: u32 = 2;
 pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
     let start = |name: &str, prepare_thread: fn()| {
         let mut builder = Builder::new_multi_thread();
-        builder.enable_all().worker_threads(THREADS).thread_name(name).on_thread_start(prepare_thread);
-        builder.build().map_err(|source| NodeError::System { what: "start the runtime", source })
+        builder
+            .enable_all()
+            .worker_threads(THREADS)
+            .thread_name(name)
+            .on_thread_start(prepare_thread);
+        builder.build().map_err(|source| NodeError::System {
+            what: "start the runtime",
+            source,
+        })
     };
     let urgent = start("lease", || {
         raise_thread_priority();
@@ -43,8 +50,15 @@ pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
 /// Starts the relay's runtime. It has one thread, because its packets must stay in order.
 pub(super) fn start_relay_runtime() -> Result<Runtime, NodeError> {
     let mut builder = Builder::new_multi_thread();
-    builder.enable_all().worker_threads(1).thread_name("relay").event_interval(RELAY_EVENT_INTERVAL);
-    builder.build().map_err(|source| NodeError::System { what: "start the runtime", source })
+    builder
+        .enable_all()
+        .worker_threads(1)
+        .thread_name("relay")
+        .event_interval(RELAY_EVENT_INTERVAL);
+    builder.build().map_err(|source| NodeError::System {
+        what: "start the runtime",
+        source,
+    })
 }
 
 /// Connects to the guardian, if this node may own addresses. It holds none without a guardian.
@@ -69,10 +83,18 @@ pub(super) async fn open_disk(loaded: &HostConfig) -> Result<Arc<RedbDisk>, Node
         source: std::io::Error::other(error),
     })?;
     let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
-    let identity = DiskIdentity { cluster, node, new_disk, new_generation: loaded.node.first_generation };
+    let identity = DiskIdentity {
+        cluster,
+        node,
+        new_disk,
+        new_generation: loaded.node.first_generation,
+    };
     let data = loaded.node.data.clone();
     let open = move || telemetry::without_panic_messages(|| RedbDisk::open(&data, &identity));
-    let opened = urgent_runtime().spawn_blocking(open).await.map_err(|error| startup_error(&error))?;
+    let opened = urgent_runtime()
+        .spawn_blocking(open)
+        .await
+        .map_err(|error| startup_error(&error))?;
     Ok(Arc::new(opened?))
 }
 
@@ -84,16 +106,28 @@ pub(super) async fn prepare_consensus(
 ) -> Result<(Raft, RenewableTransport), NodeError> {
     let (cluster, dial) = (loaded.spec.cluster.clone(), loaded.node.dial.clone());
     let transport = RenewableTransport::new(cluster, dial, credentials)?;
-    let mut options = RaftOptions::new(loaded.spec.cluster.clone(), loaded.me.id, configured_timing(loaded));
+    let mut options = RaftOptions::new(
+        loaded.spec.cluster.clone(),
+        loaded.me.id,
+        configured_timing(loaded),
+    );
     options.membership = credentials.membership().clone();
     options.bias = bias(loaded);
-    options.founding = loaded.node.bootstrap.then(|| FoundingPlan::of(&loaded.spec));
+    options.founding = loaded
+        .node
+        .bootstrap
+        .then(|| FoundingPlan::of(&loaded.spec));
     // The preparation computes for up to 200 ms. At real-time priority it would stall every other process of
     // the host, so it runs on an ordinary thread. The tasks that it spawns go to the urgent runtime.
-    let (urgent, prepare) =
-        (urgent_runtime(), Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()));
+    let (urgent, prepare) = (
+        urgent_runtime(),
+        Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()),
+    );
     let prepared = tokio::task::spawn_blocking(move || urgent.block_on(prepare));
-    Ok((prepared.await.map_err(|error| startup_error(&error))??, transport))
+    Ok((
+        prepared.await.map_err(|error| startup_error(&error))??,
+        transport,
+    ))
 }
 
 /// Returns the last known timing, because heartbeats and elections are needed before any committed
@@ -104,9 +138,16 @@ fn configured_timing(loaded: &HostConfig) -> Timing {
 
 /// Returns the election bias. A witness leads only if no other node does.
 fn bias(loaded: &HostConfig) -> ElectionBias {
-    if loaded.me.kind == NodeKind::Witness { ElectionBias::Reluctant } else { ElectionBias::Normal }
+    if loaded.me.kind == NodeKind::Witness {
+        ElectionBias::Reluctant
+    } else {
+        ElectionBias::Normal
+    }
 }
 
 fn startup_error(error: &JoinError) -> NodeError {
-    NodeError::System { what: "start the node", source: std::io::Error::other(error.to_string()) }
+    NodeError::System {
+        what: "start the node",
+        source: std::io::Error::other(error.to_string()),
+    }
 }

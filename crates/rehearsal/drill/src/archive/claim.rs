@@ -38,8 +38,16 @@ impl Archive {
     pub fn claim(&self, scenario: &str) -> Result<DrillClaim, ArchiveError> {
         self.make_root()?;
         let path = self.root().join(LOCK);
-        let failed = |source| ArchiveError::Io { path: path.clone(), source };
-        let opened = File::options().create(true).truncate(false).read(true).write(true).open(&path);
+        let failed = |source| ArchiveError::Io {
+            path: path.clone(),
+            source,
+        };
+        let opened = File::options()
+            .create(true)
+            .truncate(false)
+            .read(true)
+            .write(true)
+            .open(&path);
         let mut lock = opened.map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -49,16 +57,26 @@ impl Archive {
                     identity: ProcessIdentity { pid: 0, started: 0 },
                     scenario: "?".to_owned(),
                 };
-                return Err(ArchiveError::Taken { running: read_running(&path).unwrap_or_else(unknown) });
+                return Err(ArchiveError::Taken {
+                    running: read_running(&path).unwrap_or_else(unknown),
+                });
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
         let identity = ProcessIdentity::own().map_err(failed)?;
         self.remove_abort_requests();
-        let running = ActiveLocalDrill { identity, scenario: scenario.to_owned() };
+        let running = ActiveLocalDrill {
+            identity,
+            scenario: scenario.to_owned(),
+        };
         let text = serde_json::to_vec(&running).map_err(|error| failed(error.into()))?;
-        lock.set_len(0).and_then(|()| lock.write_all(&text)).map_err(failed)?;
-        Ok(DrillClaim { lock, abort: self.abort_path(identity) })
+        lock.set_len(0)
+            .and_then(|()| lock.write_all(&text))
+            .map_err(failed)?;
+        Ok(DrillClaim {
+            lock,
+            abort: self.abort_path(identity),
+        })
     }
 
     /// Returns the running drill, if any.
@@ -69,18 +87,28 @@ impl Archive {
     /// Requests that a running drill aborts and restores the cluster. Idempotent.
     pub fn ask_to_abort(&self, running: &ActiveLocalDrill) -> Result<(), ArchiveError> {
         let path = self.abort_path(running.identity);
-        let left = File::options().create(true).truncate(false).write(true).open(&path);
-        left.map(drop).map_err(|source| ArchiveError::Io { path, source })
+        let left = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path);
+        left.map(drop)
+            .map_err(|source| ArchiveError::Io { path, source })
     }
 
     fn abort_path(&self, identity: ProcessIdentity) -> PathBuf {
-        self.root().join(format!("{ABORT}{}-{}", identity.pid, identity.started))
+        self.root()
+            .join(format!("{ABORT}{}-{}", identity.pid, identity.started))
     }
 
     /// Removes abort requests for drills that have ended. A leftover request never applies to another drill.
     fn remove_abort_requests(&self) {
         for entry in fs::read_dir(self.root()).into_iter().flatten().flatten() {
-            if entry.file_name().to_str().is_some_and(|name| name.starts_with(ABORT)) {
+            if entry
+                .file_name()
+                .to_str()
+                .is_some_and(|name| name.starts_with(ABORT))
+            {
                 fs::remove_file(entry.path()).ok();
             }
         }
@@ -97,7 +125,10 @@ impl DrillClaim {
 impl Drop for DrillClaim {
     fn drop(&mut self) {
         // Keep the file. If it were removed, two processes could lock different files with the same name.
-        let forgotten = self.lock.seek(SeekFrom::Start(0)).and_then(|_| self.lock.set_len(0));
+        let forgotten = self
+            .lock
+            .seek(SeekFrom::Start(0))
+            .and_then(|_| self.lock.set_len(0));
         if let Err(error) = forgotten {
             tracing::warn!(%error, "cannot record the end of the drill in its archive");
         }
@@ -107,6 +138,10 @@ impl Drop for DrillClaim {
 
 fn read_running(path: &Path) -> Option<ActiveLocalDrill> {
     let mut text = Vec::new();
-    File::open(path).ok()?.take(RUNNING_BYTES_MAX).read_to_end(&mut text).ok()?;
+    File::open(path)
+        .ok()?
+        .take(RUNNING_BYTES_MAX)
+        .read_to_end(&mut text)
+        .ok()?;
     serde_json::from_slice(&text).map_err(io::Error::from).ok()
 }

@@ -33,7 +33,8 @@ mod tests {
     #[test]
     fn all_markup_characters_are_escaped() {
         let hostile = "</td><script>\"it's\" & \u{0}\u{1b}[1m\u{ffff}é\n";
-        let expected = "&lt;/td&gt;&lt;script&gt;&quot;it&#39;s&quot; &amp; \u{fffd}\u{fffd}[1m\u{fffd}é\n";
+        let expected =
+            "&lt;/td&gt;&lt;script&gt;&quot;it&#39;s&quot; &amp; \u{fffd}\u{fffd}[1m\u{fffd}é\n";
         assert_eq!(EscapedText(hostile).to_string(), expected);
     }
 }

@@ -48,7 +48,13 @@ pub fn page(report: &DrillReport) -> String {
 
 /// Returns the run to show first: the one with the longest gap, preferring failed runs.
 fn chosen(report: &DrillReport) -> Option<&RunReport> {
-    let gap = |run: &&RunReport| (!run.broken.is_empty(), run.gap_ms.http, std::cmp::Reverse(run.run));
+    let gap = |run: &&RunReport| {
+        (
+            !run.broken.is_empty(),
+            run.gap_ms.http,
+            std::cmp::Reverse(run.run),
+        )
+    };
     report.runs.iter().max_by_key(gap)
 }
 
@@ -84,22 +90,45 @@ fn cards(html: &mut String, report: &DrillReport) {
     let gap = |what: &str, gap: fn(&RunReport) -> Option<u64>| {
         let mut all: Vec<_> = report.runs.iter().filter_map(gap).collect();
         all.sort_unstable();
-        let median = all.get(all.len() / 2).map_or_else(|| "\u{2013}".to_owned(), |ms| duration(*ms));
+        let median = all
+            .get(all.len() / 2)
+            .map_or_else(|| "\u{2013}".to_owned(), |ms| duration(*ms));
         let more = match all.as_slice() {
             [] | [_] => "without an answer".to_owned(),
             [first, .., last] => format!("median; {} to {}", duration(*first), duration(*last)),
         };
         (what.to_owned(), median, more, false)
     };
-    let sum = |count: fn(&RunReport) -> u64| report.runs.iter().map(count).fold(0, u64::saturating_add);
+    let sum =
+        |count: fn(&RunReport) -> u64| report.runs.iter().map(count).fold(0, u64::saturating_add);
     let failed = sum(|run| run.requests.failed);
     let requests = failed.saturating_add(sum(|run| run.requests.ok));
-    let lost: usize = report.runs.iter().map(|run| run.tunnels.lost).fold(0, usize::saturating_add);
-    let back: usize = report.runs.iter().map(|run| run.tunnels.back).fold(0, usize::saturating_add);
-    let longest = report.runs.iter().map(|run| run.tunnels.longest_ms).max().unwrap_or_default();
-    let two = report.audit.two_hosts_ms.unwrap_or_default().max(report.audit.dual_answer_ms);
-    let probe_interval =
-        report.runs.iter().filter_map(|run| run.answering.as_ref()).map(|found| found.probed_every_us);
+    let lost: usize = report
+        .runs
+        .iter()
+        .map(|run| run.tunnels.lost)
+        .fold(0, usize::saturating_add);
+    let back: usize = report
+        .runs
+        .iter()
+        .map(|run| run.tunnels.back)
+        .fold(0, usize::saturating_add);
+    let longest = report
+        .runs
+        .iter()
+        .map(|run| run.tunnels.longest_ms)
+        .max()
+        .unwrap_or_default();
+    let two = report
+        .audit
+        .two_hosts_ms
+        .unwrap_or_default()
+        .max(report.audit.dual_answer_ms);
+    let probe_interval = report
+        .runs
+        .iter()
+        .filter_map(|run| run.answering.as_ref())
+        .map(|found| found.probed_every_us);
     let method = probe_interval.max().map_or_else(
         || "measured from the answers to clients".to_owned(),
         |us| format!("each host probed every {:.1} ms", us as f64 / 1_000.0),
@@ -119,7 +148,12 @@ fn cards(html: &mut String, report: &DrillReport) {
             format!("{back} reconnected within {}", duration(longest)),
             back < lost,
         ),
-        ("two owners responding".to_owned(), duration(two), method, two > 0),
+        (
+            "two owners responding".to_owned(),
+            duration(two),
+            method,
+            two > 0,
+        ),
     ];
     for (what, number, more, bad) in all {
         let class = if bad { "card bad" } else { "card" };
@@ -147,16 +181,29 @@ fn broken(html: &mut String, report: &DrillReport) {
 fn drawn(html: &mut String, report: &DrillReport) {
     let Some(first) = chosen(report) else {
         if report.verdict == DrillVerdict::Aborted {
-            html.push_str("<section><p>The drill was aborted before its first step.</p></section>\n");
+            html.push_str(
+                "<section><p>The drill was aborted before its first step.</p></section>\n",
+            );
         }
         return;
     };
     html.push_str("<section class=\"long\">\n");
     picture(html, report, first);
-    let others = report.runs.iter().filter(|run| run.run != first.run).take(DRAWN_MAX);
+    let others = report
+        .runs
+        .iter()
+        .filter(|run| run.run != first.run)
+        .take(DRAWN_MAX);
     for run in others {
-        let gap = run.gap_ms.http.map_or_else(|| "\u{2013}".to_owned(), duration);
-        let _ = writeln!(html, "<details><summary>Run {}, HTTP gap {gap}</summary>", run.run);
+        let gap = run
+            .gap_ms
+            .http
+            .map_or_else(|| "\u{2013}".to_owned(), duration);
+        let _ = writeln!(
+            html,
+            "<details><summary>Run {}, HTTP gap {gap}</summary>",
+            run.run
+        );
         picture(html, report, run);
         html.push_str("</details>\n");
     }
@@ -164,7 +211,11 @@ fn drawn(html: &mut String, report: &DrillReport) {
 }
 
 fn picture(html: &mut String, report: &DrillReport, run: &RunReport) {
-    let zero = if report.is_audited() { "the first step" } else { "the decision or the detection" };
+    let zero = if report.is_audited() {
+        "the first step"
+    } else {
+        "the decision or the detection"
+    };
     let (whole, close) = windows(run);
     let nobody = || "nobody".to_owned();
     let owner = |owner: &Option<String>| owner.clone().unwrap_or_else(nobody);
@@ -177,12 +228,21 @@ fn picture(html: &mut String, report: &DrillReport, run: &RunReport) {
         EscapedText(owner(&run.owner_before)),
         EscapedText(owner(&run.owner_after)),
     );
-    for (window, title) in
-        close.map(|close| (close, "Close-up")).into_iter().chain([(whole, "The whole run")])
+    for (window, title) in close
+        .map(|close| (close, "Close-up"))
+        .into_iter()
+        .chain([(whole, "The whole run")])
     {
-        let title = format!("{title}: {} to {}", moment(window.from_ms), moment(window.to_ms));
+        let title = format!(
+            "{title}: {} to {}",
+            moment(window.from_ms),
+            moment(window.to_ms)
+        );
         let drawing = draw(run, report.origin, window, &title);
-        let _ = writeln!(html, "<h3>{title}</h3>\n<div class=\"scroll\">\n{drawing}</div>");
+        let _ = writeln!(
+            html,
+            "<h3>{title}</h3>\n<div class=\"scroll\">\n{drawing}</div>"
+        );
     }
 }
 
@@ -194,18 +254,44 @@ fn limits(html: &mut String, report: &DrillReport) {
         "<section>\n<h2>Limits</h2>\n<table><tr><th>limit</th><th class=\"num\">measured</th>\
          <th class=\"num\">allowed</th><th></th><th></th></tr>\n",
     );
-    let bad = if report.verdict.unjudged().is_some() { "not judged" } else { "broken" };
+    let bad = if report.verdict.unjudged().is_some() {
+        "not judged"
+    } else {
+        "broken"
+    };
     for limit in &report.limits {
-        let LimitReport { name, median_ms, limit_ms } = limit;
+        let LimitReport {
+            name,
+            median_ms,
+            limit_ms,
+        } = limit;
         let measured = median_ms.map_or_else(|| "nothing".to_owned(), duration);
         let mark = mark(limit.holds(), "held", bad);
-        limit_row(html, name, &mark, &measured, &duration(*limit_ms), (*median_ms, *limit_ms));
+        limit_row(
+            html,
+            name,
+            &mark,
+            &measured,
+            &duration(*limit_ms),
+            (*median_ms, *limit_ms),
+        );
     }
     for count in &report.counts {
-        let CountReport { name, highest, limit } = count;
+        let CountReport {
+            name,
+            highest,
+            limit,
+        } = count;
         let (measured, allowed) = (highest.to_string(), limit.to_string());
         let mark = mark(count.holds(), "held", bad);
-        limit_row(html, name, &mark, &measured, &allowed, (Some(*highest), *limit));
+        limit_row(
+            html,
+            name,
+            &mark,
+            &measured,
+            &allowed,
+            (Some(*highest), *limit),
+        );
     }
     html.push_str(
         "</table>\n<p class=\"note\">Times: the median of all runs. Counts: the highest.</p>\n</section>\n",
@@ -225,7 +311,11 @@ fn limit_row(
         (Some(_), 0) => 100.0,
         (Some(value), limit) => (value as f64 / limit as f64 * 100.0).min(100.0),
     };
-    let over = if value.is_some_and(|value| value > limit) { " class=\"over\"" } else { "" };
+    let over = if value.is_some_and(|value| value > limit) {
+        " class=\"over\""
+    } else {
+        ""
+    };
     let _ = writeln!(
         html,
         "<tr><td class=\"mono\">{}</td><td class=\"num\">{measured}</td><td class=\"num\">{allowed}</td>\
@@ -235,24 +325,41 @@ fn limit_row(
 }
 
 fn mark(holds: bool, good: &str, bad: &str) -> String {
-    let (class, sign, word) = if holds { ("good", '\u{2713}', good) } else { ("bad-word", '\u{2717}', bad) };
+    let (class, sign, word) = if holds {
+        ("good", '\u{2713}', good)
+    } else {
+        ("bad-word", '\u{2717}', bad)
+    };
     format!("<td class=\"mark {class}\">{sign} {word}</td>")
 }
 
 fn audit(html: &mut String, report: &DrillReport) {
-    let (title, checks) =
-        if report.is_audited() { ("Audit", report.audit.checks()) } else { ("Evidence", Vec::new()) };
+    let (title, checks) = if report.is_audited() {
+        ("Audit", report.audit.checks())
+    } else {
+        ("Evidence", Vec::new())
+    };
     let _ = writeln!(html, "<section>\n<h2>{title}</h2>\n<table>");
     for check in checks {
         let mark = mark(check.holds, "holds", "broken");
         let _ = writeln!(html, "<tr>{mark}<td>{}</td></tr>", EscapedText(&check.line));
     }
     let runs = report.runs.iter();
-    for (run, check) in runs.flat_map(|run| run.expectations.iter().map(move |check| (run.run, check))) {
+    for (run, check) in
+        runs.flat_map(|run| run.expectations.iter().map(move |check| (run.run, check)))
+    {
         if !check.holds || report.runs.len() == 1 {
             let mark = mark(check.holds, "holds", "broken");
-            let which = if report.runs.len() == 1 { String::new() } else { format!("run {run}: ") };
-            let _ = writeln!(html, "<tr>{mark}<td>{which}{}</td></tr>", EscapedText(&check.line));
+            let which = if report.runs.len() == 1 {
+                String::new()
+            } else {
+                format!("run {run}: ")
+            };
+            let _ = writeln!(
+                html,
+                "<tr>{mark}<td>{which}{}</td></tr>",
+                EscapedText(&check.line)
+            );
         }
     }
     html.push_str("</table>\n");
@@ -275,7 +382,12 @@ fn runs(html: &mut String, report: &DrillReport) {
     );
     let ms = |value: Option<u64>| value.map_or_else(|| "\u{2013}".to_owned(), duration);
     for run in &report.runs {
-        let _ = write!(html, "<tr><td>{}{}</td>", run.run, if run.aborted { " (aborted)" } else { "" });
+        let _ = write!(
+            html,
+            "<tr><td>{}{}</td>",
+            run.run,
+            if run.aborted { " (aborted)" } else { "" }
+        );
         let numbers = [
             ms(run.gap_ms.http),
             ms(run.gap_ms.keep_alive),
@@ -290,7 +402,11 @@ fn runs(html: &mut String, report: &DrillReport) {
             let _ = write!(html, "<td class=\"num\">{number}</td>");
         }
         for owner in [&run.owner_before, &run.owner_after] {
-            let _ = write!(html, "<td>{}</td>", EscapedText(owner.as_deref().unwrap_or("nobody")));
+            let _ = write!(
+                html,
+                "<td>{}</td>",
+                EscapedText(owner.as_deref().unwrap_or("nobody"))
+            );
         }
         html.push_str("</tr>\n");
     }
@@ -304,9 +420,16 @@ fn clients(html: &mut String, run: &RunReport) {
         "<section>\n<h2>Clients</h2>\n<table><tr><th></th><th class=\"num\">answered</th><th class=\"num\">tried again</th>\
          <th class=\"num\">failed</th><th>why</th></tr>"
     );
-    for (name, requests) in [("keep-alive clients", &run.requests), ("new connections", &run.connects)] {
-        let why: Vec<_> =
-            requests.failures.iter().take(12).map(|(why, count)| format!("{count} {why}")).collect();
+    for (name, requests) in [
+        ("keep-alive clients", &run.requests),
+        ("new connections", &run.connects),
+    ] {
+        let why: Vec<_> = requests
+            .failures
+            .iter()
+            .take(12)
+            .map(|(why, count)| format!("{count} {why}"))
+            .collect();
         let _ = writeln!(
             html,
             "<tr><td>{name}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td>{}</td></tr>",
@@ -325,10 +448,21 @@ fn clients(html: &mut String, run: &RunReport) {
 }
 
 fn events(html: &mut String, run: &RunReport, several: bool) {
-    let of = if several { format!(" in run {}", run.run) } else { String::new() };
-    let _ = writeln!(html, "<section class=\"long\">\n<h2>Timeline{of}</h2>\n<table class=\"events\">");
+    let of = if several {
+        format!(" in run {}", run.run)
+    } else {
+        String::new()
+    };
+    let _ = writeln!(
+        html,
+        "<section class=\"long\">\n<h2>Timeline{of}</h2>\n<table class=\"events\">"
+    );
     for entry in run.timeline.iter().take(LINES_MAX) {
-        let class = if entry.source == "drill" { " class=\"drill\"" } else { "" };
+        let class = if entry.source == "drill" {
+            " class=\"drill\""
+        } else {
+            ""
+        };
         let _ = writeln!(
             html,
             "<tr{class}><td class=\"num\">{}</td><td>{}</td><td>{}</td></tr>",
@@ -338,8 +472,16 @@ fn events(html: &mut String, run: &RunReport, several: bool) {
         );
     }
     html.push_str("</table>\n");
-    if let Some(more) = run.timeline.len().checked_sub(LINES_MAX).filter(|more| *more > 0) {
-        let _ = writeln!(html, "<p class=\"note\">{more} more are in the report's JSON.</p>");
+    if let Some(more) = run
+        .timeline
+        .len()
+        .checked_sub(LINES_MAX)
+        .filter(|more| *more > 0)
+    {
+        let _ = writeln!(
+            html,
+            "<p class=\"note\">{more} more are in the report's JSON.</p>"
+        );
     }
     html.push_str("</section>\n");
 }

@@ -28,7 +28,9 @@ const LABEL_ROWS: usize = 4;
 /// Maximum number of marks and bars per lane. The table and the JSON have all of them.
 const DRAWN_MAX: usize = 2_000;
 /// The names of the phases, in their order.
-const PHASES: [&str; 7] = ["detect", "drain", "fence", "move", "observe", "announce", "verify"];
+const PHASES: [&str; 7] = [
+    "detect", "drain", "fence", "move", "observe", "announce", "verify",
+];
 /// Minimum time shown before the first step, in milliseconds.
 const BEFORE_MS: i64 = 250;
 /// A close-up is drawn only if it covers less than this share of the run.
@@ -44,26 +46,54 @@ pub(super) struct Window {
 /// Returns the window of the whole run, and a close-up of the moves if they are a small part of it.
 pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
     let spans = &run.spans;
-    let last = run.timeline.iter().map(|entry| entry.at_ms).max().unwrap_or_default();
-    let to_ms = spans.observed_ms.max(if spans.observed_ms > 0 { 0 } else { last }).max(1);
-    let whole = Window { from_ms: -(to_ms / 20).max(BEFORE_MS), to_ms };
+    let last = run
+        .timeline
+        .iter()
+        .map(|entry| entry.at_ms)
+        .max()
+        .unwrap_or_default();
+    let to_ms = spans
+        .observed_ms
+        .max(if spans.observed_ms > 0 { 0 } else { last })
+        .max(1);
+    let whole = Window {
+        from_ms: -(to_ms / 20).max(BEFORE_MS),
+        to_ms,
+    };
     let phases = spans.phases.iter().map(|phase| phase.to_ms);
     // Without a move, the pauses between responses are not worth a close-up.
-    let gaps = spans.gaps.iter().map(|gap| gap.to_ms).filter(|_| !spans.phases.is_empty());
-    let Some(end) = phases.chain(gaps).max() else { return (whole, None) };
+    let gaps = spans
+        .gaps
+        .iter()
+        .map(|gap| gap.to_ms)
+        .filter(|_| !spans.phases.is_empty());
+    let Some(end) = phases.chain(gaps).max() else {
+        return (whole, None);
+    };
     let margin = (end / 6).max(20);
-    let close =
-        Window { from_ms: whole.from_ms.max(-margin), to_ms: end.saturating_add(margin).min(whole.to_ms) };
+    let close = Window {
+        from_ms: whole.from_ms.max(-margin),
+        to_ms: end.saturating_add(margin).min(whole.to_ms),
+    };
     let length = |window: Window| window.to_ms.saturating_sub(window.from_ms) as f64;
-    (whole, (length(close) < CLOSE_UP * length(whole)).then_some(close))
+    (
+        whole,
+        (length(close) < CLOSE_UP * length(whole)).then_some(close),
+    )
 }
 
 /// Returns the gap that the report gives as its HTTP gap. In a lab this is the gap of new connections.
 pub(super) fn main_gap(run: &RunReport, origin: Origin) -> Option<&GapSpan> {
     let length = |gap: &&GapSpan| gap.to_ms.saturating_sub(gap.from_ms);
-    let http = run.spans.gaps.iter().filter(|gap| gap.clients != "WebSocket");
+    let http = run
+        .spans
+        .gaps
+        .iter()
+        .filter(|gap| gap.clients != "WebSocket");
     match origin {
-        Origin::Lab => http.into_iter().find(|gap| gap.clients == "new connections"),
+        Origin::Lab => http
+            .into_iter()
+            .find(|gap| gap.clients == "new connections"),
         _ => http.max_by_key(length),
     }
 }
@@ -173,7 +203,11 @@ impl Drawing {
     /// Draws a label next to a bar, on the side that has room.
     fn beside(&mut self, y: f64, (from, to): (f64, f64), text: &str) {
         let needs = text.len() as f64 * LETTER + 10.0;
-        let (x, anchor) = if to + needs < RIGHT { (to + 5.0, "start") } else { (from - 5.0, "end") };
+        let (x, anchor) = if to + needs < RIGHT {
+            (to + 5.0, "start")
+        } else {
+            (from - 5.0, "end")
+        };
         let _ = writeln!(
             self.body,
             "<text class=\"value\" x=\"{x:.2}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{}</text>",
@@ -195,14 +229,25 @@ impl Drawing {
         }
         let top = self.lane(name);
         let places = label_positions(&entries, &self.scale);
-        let rows = places.iter().flatten().map(|place| place.row + 1).max().unwrap_or(1);
+        let rows = places
+            .iter()
+            .flatten()
+            .map(|place| place.row + 1)
+            .max()
+            .unwrap_or(1);
         // Unlabelled marks get their own strip at the lower edge.
-        let edge = if places.iter().any(Option::is_none) { ROW / 2.0 } else { 0.0 };
+        let edge = if places.iter().any(Option::is_none) {
+            ROW / 2.0
+        } else {
+            0.0
+        };
         let bottom = top + ROW * rows as f64 + edge;
         for (entry, place) in entries.iter().zip(&places) {
             let x = self.scale.x(entry.at_ms);
             let title = format!("{} {}", moment(entry.at_ms), entry.what);
-            let y = place.as_ref().map_or(bottom - 3.0, |place| top + ROW * place.row as f64 + ROW / 2.0);
+            let y = place.as_ref().map_or(bottom - 3.0, |place| {
+                top + ROW * place.row as f64 + ROW / 2.0
+            });
             let radius = if place.is_some() { 3.0 } else { 2.0 };
             let _ = writeln!(
                 self.body,
@@ -242,10 +287,24 @@ impl Drawing {
             self.row_name(y, name);
             let spans = run.spans.phases.iter().filter(|span| span.phase == **name);
             for span in spans.take(DRAWN_MAX) {
-                let Some(place) = self.scale.span(span.from_ms, span.to_ms) else { continue };
+                let Some(place) = self.scale.span(span.from_ms, span.to_ms) else {
+                    continue;
+                };
                 let took = duration(span.to_ms.saturating_sub(span.from_ms).unsigned_abs());
-                self.bar(y, place, &format!("phase {name}"), &format!("{name}: {took}"));
-                if run.spans.phases.iter().filter(|other| other.phase == **name).count() <= 3 {
+                self.bar(
+                    y,
+                    place,
+                    &format!("phase {name}"),
+                    &format!("{name}: {took}"),
+                );
+                if run
+                    .spans
+                    .phases
+                    .iter()
+                    .filter(|other| other.phase == **name)
+                    .count()
+                    <= 3
+                {
                     self.beside(y, place, &took);
                 }
             }
@@ -261,7 +320,9 @@ impl Drawing {
         for (row, gap) in run.spans.gaps.iter().take(8).enumerate() {
             let y = top + ROW * row as f64;
             self.row_name(y, &gap.clients);
-            let Some(place) = self.scale.span(gap.from_ms, gap.to_ms) else { continue };
+            let Some(place) = self.scale.span(gap.from_ms, gap.to_ms) else {
+                continue;
+            };
             let length = duration(gap.to_ms.saturating_sub(gap.from_ms).unsigned_abs());
             let title = format!("{}: no answer for {length}", gap.clients);
             self.bar(y, place, "gap", &title);
@@ -273,10 +334,17 @@ impl Drawing {
     /// Draws one row per probed host or, without probes, per node that responded to clients.
     fn answers(&mut self, run: &RunReport) {
         let (name, rows): (_, Vec<_>) = if let Some(answering) = &run.answering {
-            let hosts = answering.hosts.iter().map(|host| (host.node.as_str(), &host.answered));
+            let hosts = answering
+                .hosts
+                .iter()
+                .map(|host| (host.node.as_str(), &host.answered));
             ("probes answered by", hosts.collect())
         } else {
-            let nodes = run.spans.nodes.iter().map(|node| (node.node.as_str(), &node.answered));
+            let nodes = run
+                .spans
+                .nodes
+                .iter()
+                .map(|node| (node.node.as_str(), &node.answered));
             ("clients answered by", nodes.collect())
         };
         if rows.is_empty() {
@@ -292,7 +360,9 @@ impl Drawing {
                 y + 2.0 + BAR / 2.0
             );
             for (from, to) in answered.iter().take(DRAWN_MAX) {
-                let Some(place) = self.scale.span(*from, *to) else { continue };
+                let Some(place) = self.scale.span(*from, *to) else {
+                    continue;
+                };
                 let title = format!("{node} answers from {} to {}", moment(*from), moment(*to));
                 self.bar(y, place, "answers", &title);
             }
@@ -320,11 +390,27 @@ fn label_positions(entries: &[&TimelineEntry], scale: &Scale) -> Vec<Option<Labe
         let text = shortened(&entry.what);
         let width = text.chars().count() as f64 * LETTER + 14.0;
         let fits_right = x + width <= RIGHT + 10.0;
-        let (begin, end) = if fits_right { (x - 4.0, x + width) } else { (x - width, x + 8.0) };
-        let row = taken.iter().rposition(|until| begin <= *until).map_or(0, |last| last + 1);
+        let (begin, end) = if fits_right {
+            (x - 4.0, x + width)
+        } else {
+            (x - width, x + 8.0)
+        };
+        let row = taken
+            .iter()
+            .rposition(|until| begin <= *until)
+            .map_or(0, |last| last + 1);
         *taken.get_mut(row)? = end;
-        let (x, anchor) = if fits_right { (x + 7.0, "start") } else { (x - 7.0, "end") };
-        Some(LabelPosition { row, x, anchor, text })
+        let (x, anchor) = if fits_right {
+            (x + 7.0, "start")
+        } else {
+            (x - 7.0, "end")
+        };
+        Some(LabelPosition {
+            row,
+            x,
+            anchor,
+            text,
+        })
     };
     entries.iter().map(&mut place).collect()
 }
@@ -342,19 +428,29 @@ mod tests {
     use super::*;
 
     fn entry(at_ms: i64, what: &str) -> TimelineEntry {
-        TimelineEntry { at_ms, source: "drill".into(), what: what.to_owned() }
+        TimelineEntry {
+            at_ms,
+            source: "drill".into(),
+            what: what.to_owned(),
+        }
     }
 
     #[test]
     fn labels_of_one_row_do_not_overlap() {
-        let entries: Vec<_> = (0..200).map(|n| entry(n * 7, "kill -9: node gra-1, node gra-2")).collect();
+        let entries: Vec<_> = (0..200)
+            .map(|n| entry(n * 7, "kill -9: node gra-1, node gra-2"))
+            .collect();
         let scale = Scale::new((0, 1_400), (LEFT, RIGHT));
         let placed = label_positions(&entries.iter().collect::<Vec<_>>(), &scale);
         let mut until = [f64::MIN; LABEL_ROWS];
         let mut count = 0;
         for place in placed.iter().flatten() {
             let width = place.text.chars().count() as f64 * LETTER;
-            let from = if place.anchor == "start" { place.x } else { place.x - width };
+            let from = if place.anchor == "start" {
+                place.x
+            } else {
+                place.x - width
+            };
             assert!(from > until[place.row], "{place:?} after {until:?}");
             until[place.row] = from + width;
             count += 1;

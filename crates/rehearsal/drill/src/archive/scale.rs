@@ -15,13 +15,21 @@ pub(super) struct Scale {
 impl Scale {
     /// Creates a scale. An empty time range is extended to one millisecond.
     pub(super) fn new((from_ms, to_ms): (i64, i64), (left, right): (f64, f64)) -> Self {
-        Self { from_ms, to_ms: to_ms.max(from_ms.saturating_add(1)), left, right }
+        Self {
+            from_ms,
+            to_ms: to_ms.max(from_ms.saturating_add(1)),
+            left,
+            right,
+        }
     }
 
     /// Returns the x position of a time, clamped to the range.
     pub(super) fn x(&self, at_ms: i64) -> f64 {
         let at = at_ms.clamp(self.from_ms, self.to_ms);
-        let (since, length) = (at.saturating_sub(self.from_ms), self.to_ms.saturating_sub(self.from_ms));
+        let (since, length) = (
+            at.saturating_sub(self.from_ms),
+            self.to_ms.saturating_sub(self.from_ms),
+        );
         self.left + (self.right - self.left) * since as f64 / length as f64
     }
 
@@ -56,7 +64,9 @@ fn step(length: i64) -> i64 {
                 return step;
             }
         }
-        let Some(next) = unit.checked_mul(10) else { return i64::MAX };
+        let Some(next) = unit.checked_mul(10) else {
+            return i64::MAX;
+        };
         unit = next;
     }
 }
@@ -93,7 +103,9 @@ mod tests {
     fn positions_are_proportional_and_clamped() {
         let scale = Scale::new((-100, 900), (100.0, 1_100.0));
         let near = |one: f64, other: f64| (one - other).abs() < 1e-6;
-        assert!(near(scale.x(-100), 100.0) && near(scale.x(0), 200.0) && near(scale.x(900), 1_100.0));
+        assert!(
+            near(scale.x(-100), 100.0) && near(scale.x(0), 200.0) && near(scale.x(900), 1_100.0)
+        );
         assert!(near(scale.x(i64::MIN), 100.0) && near(scale.x(i64::MAX), 1_100.0));
         let (from, to) = scale.span(-500, 400).unwrap();
         assert!(near(from, 100.0) && near(to, 600.0));
@@ -104,7 +116,10 @@ mod tests {
     #[test]
     fn marks_are_round_few_and_inside() {
         let marks = |from, to| Scale::new((from, to), (0.0, 1.0)).marks();
-        assert_eq!(marks(-120, 905), [-100, 0, 100, 200, 300, 400, 500, 600, 700, 800, 900]);
+        assert_eq!(
+            marks(-120, 905),
+            [-100, 0, 100, 200, 300, 400, 500, 600, 700, 800, 900]
+        );
         assert_eq!(marks(0, 3), [0, 1, 2, 3]);
         for (from, to) in [(0, 1_800_000), (-7, 12_345), (i64::MIN, i64::MAX)] {
             let marks = marks(from, to);
@@ -114,7 +129,13 @@ mod tests {
 
     #[test]
     fn times_are_formatted_with_units() {
-        assert_eq!([moment(0), moment(250), moment(-1_500)], ["0", "+250 ms", "\u{2212}1.5 s"]);
-        assert_eq!([duration(1_050), duration(60_000), duration(1_800_000)], ["1.05 s", "60 s", "30 min"]);
+        assert_eq!(
+            [moment(0), moment(250), moment(-1_500)],
+            ["0", "+250 ms", "\u{2212}1.5 s"]
+        );
+        assert_eq!(
+            [duration(1_050), duration(60_000), duration(1_800_000)],
+            ["1.05 s", "60 s", "30 min"]
+        );
     }
 }

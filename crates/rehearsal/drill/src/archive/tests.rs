@@ -68,34 +68,62 @@ type ReportMutation = fn(&mut DrillReport);
 fn logs_are_stored_with_the_report() {
     let folder = tempfile::tempdir().unwrap();
     let mut failed = report("owner-killed", BEGAN);
-    failed.runs[0].logs.push(Log { name: "node-gra-1".to_owned(), end: b"said\n".to_vec() });
+    failed.runs[0].logs.push(Log {
+        name: "node-gra-1".to_owned(),
+        end: b"said\n".to_vec(),
+    });
     let kept = Archive::at(folder.path()).keep(&failed, None).unwrap();
     let run = failed.runs[0].run;
-    assert_eq!(fs::read(kept.join(format!("{LOGS}/{run}/node-gra-1.log"))).unwrap(), b"said\n");
+    assert_eq!(
+        fs::read(kept.join(format!("{LOGS}/{run}/node-gra-1.log"))).unwrap(),
+        b"said\n"
+    );
 }
 
 #[test]
 fn stored_reports_are_found_and_leftovers_removed() {
     let folder = tempfile::tempdir().unwrap();
     let archive = Archive::at(folder.path().join("a/b"));
-    assert!(matches!(archive.find(None), Err(ArchiveError::Empty { .. })));
-    let first = archive.keep(&report("owner-killed", BEGAN), Some("version = 1\n")).unwrap();
+    assert!(matches!(
+        archive.find(None),
+        Err(ArchiveError::Empty { .. })
+    ));
+    let first = archive
+        .keep(&report("owner-killed", BEGAN), Some("version = 1\n"))
+        .unwrap();
     // An entry whose writer was killed.
     let unfinished = archive.root().join(".new-1-2");
     fs::create_dir(&unfinished).unwrap();
-    let second = archive.keep(&report("owner-killed", BEGAN), Some("version = 1\n")).unwrap();
+    let second = archive
+        .keep(&report("owner-killed", BEGAN), Some("version = 1\n"))
+        .unwrap();
     assert_eq!(first.file_name().unwrap(), "20261128T104421Z-owner-killed");
-    assert_eq!(second.file_name().unwrap(), "20261128T104421Z-owner-killed-2");
+    assert_eq!(
+        second.file_name().unwrap(),
+        "20261128T104421Z-owner-killed-2"
+    );
     assert!(!unfinished.exists());
     for file in [JSON, JUNIT, PAGE, SCENARIO] {
         assert!(fs::metadata(first.join(file)).unwrap().len() > 0, "{file}");
     }
     let (id, found) = archive.find(None).unwrap();
-    assert_eq!((id.as_str(), found.scenario.as_str()), ("20261128T104421Z-owner-killed-2", "owner-killed"));
-    assert_eq!(found.runs[0].spans, report("owner-killed", BEGAN).runs[0].spans);
+    assert_eq!(
+        (id.as_str(), found.scenario.as_str()),
+        ("20261128T104421Z-owner-killed-2", "owner-killed")
+    );
+    assert_eq!(
+        found.runs[0].spans,
+        report("owner-killed", BEGAN).runs[0].spans
+    );
     assert!(archive.find(Some("20261128T104421Z-owner-killed")).is_ok());
     for unknown in ["x", "../b/20261128T104421Z-owner-killed", ""] {
-        assert!(matches!(archive.find(Some(unknown)), Err(ArchiveError::Unknown { .. })), "{unknown}");
+        assert!(
+            matches!(
+                archive.find(Some(unknown)),
+                Err(ArchiveError::Unknown { .. })
+            ),
+            "{unknown}"
+        );
     }
 }
 
@@ -124,12 +152,17 @@ fn unreadable_reports_are_named_and_the_rest_is_read() {
         fs::create_dir(&folder).unwrap();
         fs::write(folder.join(JSON), json).unwrap();
     };
-    damaged("20260101T000000Z-damaged", "{\"version\": 1, \"scenario\": 7}");
+    damaged(
+        "20260101T000000Z-damaged",
+        "{\"version\": 1, \"scenario\": 7}",
+    );
     damaged("20260102T000000Z-newer", "{\"version\": 2}");
     fs::create_dir(folder.path().join("20260103T000000Z-empty")).unwrap();
     let entries = archive.entries().unwrap();
-    let problems: Vec<_> =
-        entries.iter().filter_map(|entry| Some(entry.report.as_ref().err()?.to_string())).collect();
+    let problems: Vec<_> = entries
+        .iter()
+        .filter_map(|entry| Some(entry.report.as_ref().err()?.to_string()))
+        .collect();
     let wanted = [
         "20260101T000000Z-damaged/report.json: not a drill report: ",
         "20260102T000000Z-newer/report.json: a report of version 2, and this program reads version 1",
@@ -144,7 +177,10 @@ fn unreadable_reports_are_named_and_the_rest_is_read() {
 
     let long = File::create(folder.path().join("20260103T000000Z-empty").join(JSON)).unwrap();
     long.set_len(REPORT_BYTES_MAX + 1).unwrap();
-    let error = archive.find(Some("20260103T000000Z-empty")).unwrap_err().to_string();
+    let error = archive
+        .find(Some("20260103T000000Z-empty"))
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("longer than"), "{error}");
 }
 
@@ -155,7 +191,10 @@ fn a_claim_is_exclusive_visible_and_can_be_aborted() {
     assert_eq!(archive.running(), None);
     let claim = archive.claim("owner-killed").unwrap();
     let refused = archive.claim("site-loss").unwrap_err().to_string();
-    let wanted = format!("a drill runs already: `owner-killed`, process {}", std::process::id());
+    let wanted = format!(
+        "a drill runs already: `owner-killed`, process {}",
+        std::process::id()
+    );
     assert!(refused.starts_with(&wanted), "{refused}");
     let running = archive.running().unwrap();
     assert!(!claim.abort_is_wanted());
@@ -186,11 +225,23 @@ fn count(text: &str, what: &str) -> usize {
 fn junit_fails_if_and_only_if_the_drill_did_not_pass() {
     let passed = report("owner-killed", BEGAN);
     let xml = junit(&passed);
-    assert_eq!((count(&xml, "<testcase "), count(&xml, "<failure ")), (9, 0), "{xml}");
-    for name in ["audit dual-answer", "limit http_gap", "limit failed_requests", "run 1: expect owner"] {
+    assert_eq!(
+        (count(&xml, "<testcase "), count(&xml, "<failure ")),
+        (9, 0),
+        "{xml}"
+    );
+    for name in [
+        "audit dual-answer",
+        "limit http_gap",
+        "limit failed_requests",
+        "run 1: expect owner",
+    ] {
         assert!(xml.contains(&format!("name=\"{name}\"")), "{name}: {xml}");
     }
-    assert!(xml.contains("tests=\"9\" failures=\"0\" errors=\"0\" skipped=\"0\" time=\"1.900\""), "{xml}");
+    assert!(
+        xml.contains("tests=\"9\" failures=\"0\" errors=\"0\" skipped=\"0\" time=\"1.900\""),
+        "{xml}"
+    );
 
     let broken = |change: fn(&mut DrillReport)| {
         let mut report = passed.clone();
@@ -199,33 +250,65 @@ fn junit_fails_if_and_only_if_the_drill_did_not_pass() {
         junit(&report)
     };
     let fails: [(ReportMutation, &str); 6] = [
-        (|report| report.audit.dual_answer_ms = 3, "two owners responded concurrently for 3 ms"),
-        (|report| report.limits[0].median_ms = Some(501), "http_gap: median 501 ms, limit 500 ms"),
-        (|report| report.counts[0].highest = 2, "failed_requests: 2, at most 0 allowed"),
-        (|report| report.runs[0].expectations[0].holds = false, "the owner is sbg-1 (1.2)"),
+        (
+            |report| report.audit.dual_answer_ms = 3,
+            "two owners responded concurrently for 3 ms",
+        ),
+        (
+            |report| report.limits[0].median_ms = Some(501),
+            "http_gap: median 501 ms, limit 500 ms",
+        ),
+        (
+            |report| report.counts[0].highest = 2,
+            "failed_requests: 2, at most 0 allowed",
+        ),
+        (
+            |report| report.runs[0].expectations[0].holds = false,
+            "the owner is sbg-1 (1.2)",
+        ),
         (
             |report| report.runs[0].broken.push("step 1: <no> \"way\"".into()),
             "step 1: &lt;no&gt; &quot;way&quot;",
         ),
-        (|report| report.broken.push("of another kind".into()), "of another kind"),
+        (
+            |report| report.broken.push("of another kind".into()),
+            "of another kind",
+        ),
     ];
     for (change, line) in fails {
         let xml = broken(change);
         assert_eq!(count(&xml, "<failure "), 1, "{xml}");
-        assert!(xml.contains(&format!("<failure message=\"{line}")), "{line}: {xml}");
+        assert!(
+            xml.contains(&format!("<failure message=\"{line}")),
+            "{line}: {xml}"
+        );
     }
     let aborted = broken(|report| {
         report.verdict = DrillVerdict::Aborted;
         report.runs[0].aborted = true;
         report.limits[0].median_ms = None;
     });
-    assert_eq!((count(&aborted, "<failure "), count(&aborted, "<skipped ")), (1, 1), "{aborted}");
+    assert_eq!(
+        (count(&aborted, "<failure "), count(&aborted, "<skipped ")),
+        (1, 1),
+        "{aborted}"
+    );
     let disturbed = broken(|report| {
         report.verdict = DrillVerdict::Disturbed;
         report.limits[0].median_ms = Some(501);
     });
-    assert_eq!((count(&disturbed, "<failure "), count(&disturbed, "<skipped ")), (1, 1), "{disturbed}");
-    assert!(disturbed.contains("name=\"measured undisturbed\""), "{disturbed}");
+    assert_eq!(
+        (
+            count(&disturbed, "<failure "),
+            count(&disturbed, "<skipped ")
+        ),
+        (1, 1),
+        "{disturbed}"
+    );
+    assert!(
+        disturbed.contains("name=\"measured undisturbed\""),
+        "{disturbed}"
+    );
 }
 
 /// Returns a report with markup in every text field.
@@ -261,7 +344,10 @@ fn hostile() -> DrillReport {
 fn all_report_text_is_escaped() {
     let hostile = hostile();
     for text in [page(&hostile), junit(&hostile)] {
-        assert!(!text.contains("<script") && !text.contains("alert('") && !text.contains('\u{1}'), "{text}");
+        assert!(
+            !text.contains("<script") && !text.contains("alert('") && !text.contains('\u{1}'),
+            "{text}"
+        );
         assert!(text.contains("&lt;script&gt;"));
     }
 }
@@ -270,11 +356,16 @@ fn all_report_text_is_escaped() {
 fn the_page_is_self_contained_and_drawn_to_scale() {
     let report = report("owner-killed", BEGAN);
     let html = page(&report);
-    for elsewhere in ["http:", "https:", "//", "<script", "<link", "<img", "url(", "@import"] {
+    for elsewhere in [
+        "http:", "https:", "//", "<script", "<link", "<img", "url(", "@import",
+    ] {
         assert!(!html.contains(elsewhere), "{elsewhere}");
     }
     // The close-up and the whole run.
-    assert_eq!((count(&html, "<svg "), count(&html, "class=\"gap-band\"")), (2, 2));
+    assert_eq!(
+        (count(&html, "<svg "), count(&html, "class=\"gap-band\"")),
+        (2, 2)
+    );
     let number = |text: &str, key: &str| -> f64 {
         let (_, rest) = text.split_once(&format!("{key}=\"")).unwrap();
         rest.split_once('"').unwrap().0.parse().unwrap()
@@ -286,7 +377,12 @@ fn the_page_is_self_contained_and_drawn_to_scale() {
     let ratio = number(close, "width") / number(detect, "width");
     assert!((ratio - 61.0 / 12.0).abs() < 0.05, "{ratio}");
     assert!(number(whole, "width") < number(close, "width") / 3.0);
-    for word in ["pass", "kill -9: node gra-1", "sbg-1 answers from +60 ms", "2026-11-28 10:44:21 UTC"] {
+    for word in [
+        "pass",
+        "kill -9: node gra-1",
+        "sbg-1 answers from +60 ms",
+        "2026-11-28 10:44:21 UTC",
+    ] {
         assert!(html.contains(word), "{word}");
     }
     assert_eq!(count(&html, "class=\"answers\""), 4);
@@ -319,7 +415,10 @@ fn extreme_numbers_still_yield_a_page() {
         }
         serde_json::from_value(value).unwrap()
     };
-    assert!(page(&old).contains("<svg "), "one from before there were spans");
+    assert!(
+        page(&old).contains("<svg "),
+        "one from before there were spans"
+    );
     report.runs.clear();
     report.verdict = DrillVerdict::Aborted;
     assert!(page(&report).contains("aborted before its first step"));

@@ -27,10 +27,21 @@ pub struct OperatorView {
 
 impl OperatorView {
     /// Creates a sample from the names of the raised alarms, and of those that a notification has reported.
-    pub fn new(at: Instant, is_green: bool, raised: &BTreeSet<String>, notified: &BTreeSet<String>) -> Self {
-        let is_about_clients =
-            raised.intersection(notified).any(|name| ABOUT_CLIENTS.contains(&name.as_str()));
-        Self { at, is_green, is_notified: !raised.is_disjoint(notified), is_about_clients }
+    pub fn new(
+        at: Instant,
+        is_green: bool,
+        raised: &BTreeSet<String>,
+        notified: &BTreeSet<String>,
+    ) -> Self {
+        let is_about_clients = raised
+            .intersection(notified)
+            .any(|name| ABOUT_CLIENTS.contains(&name.as_str()));
+        Self {
+            at,
+            is_green,
+            is_notified: !raised.is_disjoint(notified),
+            is_about_clients,
+        }
     }
 
     /// Whether the status and a notification both report a problem.
@@ -60,7 +71,10 @@ impl UnreportedFailure {
             Some((false, true)) => "no alarm had reported it",
             Some((false, false)) => "no alarm had been sent",
         };
-        format!("clients had failed for {} ms, but {missing}", self.after.as_millis())
+        format!(
+            "clients had failed for {} ms, but {missing}",
+            self.after.as_millis()
+        )
     }
 }
 
@@ -70,18 +84,34 @@ pub fn unreported(
     views: &[OperatorView],
     has_quorum: impl Fn(Period) -> bool,
 ) -> Option<UnreportedFailure> {
-    let late = views.iter().filter(|view| view.is_green || !view.is_about_clients).filter_map(|view| {
-        let period = failing.iter().find(|period| (period.from..period.to).contains(&view.at))?;
-        Some(UnreportedFailure { after: view.at.duration_since(period.from), view: Some(*view), at: view.at })
-    });
+    let late = views
+        .iter()
+        .filter(|view| view.is_green || !view.is_about_clients)
+        .filter_map(|view| {
+            let period = failing
+                .iter()
+                .find(|period| (period.from..period.to).contains(&view.at))?;
+            Some(UnreportedFailure {
+                after: view.at.duration_since(period.from),
+                view: Some(*view),
+                at: view.at,
+            })
+        });
     let unsampled = failing.iter().filter(|period| {
         period.lasts() > REPORT_LIMIT + SAMPLE_LIMIT
-            && !views.iter().any(|view| (period.from + REPORT_LIMIT..period.to).contains(&view.at))
+            && !views
+                .iter()
+                .any(|view| (period.from + REPORT_LIMIT..period.to).contains(&view.at))
             && has_quorum(**period)
     });
-    let unsampled =
-        unsampled.map(|period| UnreportedFailure { after: period.lasts(), view: None, at: period.to });
-    late.chain(unsampled).filter(|found| found.after > REPORT_LIMIT).max_by_key(|found| found.after)
+    let unsampled = unsampled.map(|period| UnreportedFailure {
+        after: period.lasts(),
+        view: None,
+        at: period.to,
+    });
+    late.chain(unsampled)
+        .filter(|found| found.after > REPORT_LIMIT)
+        .max_by_key(|found| found.after)
 }
 
 #[cfg(test)]
@@ -94,30 +124,65 @@ mod tests {
         let at = |second| start + Duration::from_secs(second);
         let names = |names: &str| names.split_whitespace().map(str::to_owned).collect();
         let view = OperatorView::new(at(second), is_green, &names(raised), &names(notified));
-        unreported(&[Period { from: at(10), to: at(60) }], &[view], |_| false).map(|found| found.describe())
+        unreported(
+            &[Period {
+                from: at(10),
+                to: at(60),
+            }],
+            &[view],
+            |_| false,
+        )
+        .map(|found| found.describe())
     }
 
     #[test]
     fn long_failures_need_both_the_status_and_a_notification() {
         assert_eq!(judged(41, false, "drift", "drift"), None);
-        let silent = "clients had failed for 31000 ms, but the status was green, and no alarm had been sent";
+        let silent =
+            "clients had failed for 31000 ms, but the status was green, and no alarm had been sent";
         assert_eq!(judged(41, true, "", "").unwrap(), silent);
-        assert!(judged(41, true, "drift", "drift").unwrap().ends_with("the status was green"));
-        assert!(judged(41, false, "drift", "").unwrap().ends_with("but no alarm had been sent"));
-        assert!(judged(41, false, "drift", "no-standby").is_some(), "the notified alarm has ended");
-        assert!(judged(41, false, "no-standby", "no-standby").unwrap().ends_with("no alarm had reported it"));
+        assert!(
+            judged(41, true, "drift", "drift")
+                .unwrap()
+                .ends_with("the status was green")
+        );
+        assert!(
+            judged(41, false, "drift", "")
+                .unwrap()
+                .ends_with("but no alarm had been sent")
+        );
+        assert!(
+            judged(41, false, "drift", "no-standby").is_some(),
+            "the notified alarm has ended"
+        );
+        assert!(
+            judged(41, false, "no-standby", "no-standby")
+                .unwrap()
+                .ends_with("no alarm had reported it")
+        );
     }
 
     #[test]
     fn only_a_lost_quorum_excuses_a_missing_status() {
         let from = Instant::now();
-        let failing = [Period { from, to: from + Duration::from_secs(35) }];
-        assert!(unreported(&failing, &[], |_| true).unwrap().describe().ends_with("despite a quorum"));
+        let failing = [Period {
+            from,
+            to: from + Duration::from_secs(35),
+        }];
+        assert!(
+            unreported(&failing, &[], |_| true)
+                .unwrap()
+                .describe()
+                .ends_with("despite a quorum")
+        );
         assert_eq!(unreported(&failing, &[], |_| false), None);
     }
 
     #[test]
     fn short_and_ended_failures_need_no_report() {
-        assert_eq!([judged(40, true, "", ""), judged(61, true, "", "")], [None, None]);
+        assert_eq!(
+            [judged(40, true, "", ""), judged(61, true, "", "")],
+            [None, None]
+        );
     }
 }

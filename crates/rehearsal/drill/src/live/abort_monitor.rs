@@ -18,7 +18,10 @@ pub(super) struct Abort {
 
 impl Abort {
     pub(super) fn because(why: impl Into<String>) -> Self {
-        Self { why: why.into(), may_move: true }
+        Self {
+            why: why.into(),
+            may_move: true,
+        }
     }
 }
 
@@ -78,11 +81,22 @@ impl AbortMonitor {
 
     /// Processes a cluster event. A move that the drill did not request is a real one.
     pub(super) fn on_event(&mut self, item: &DrillEvent) -> Result<(), Abort> {
-        let real = |why: String| Err(Abort { why, may_move: false });
+        let real = |why: String| {
+            Err(Abort {
+                why,
+                may_move: false,
+            })
+        };
         match &item.event {
-            Event::OperationBegan { ip, kind, reason, .. } if *ip == self.ip => {
+            Event::OperationBegan {
+                ip, kind, reason, ..
+            } if *ip == self.ip => {
                 if *kind != OperationKind::Switchover {
-                    return real(format!("a real {} began: {}", kind.as_str(), reason.as_str()));
+                    return real(format!(
+                        "a real {} began: {}",
+                        kind.as_str(),
+                        reason.as_str()
+                    ));
                 }
                 self.began += 1;
                 if self.began > self.requested {
@@ -118,7 +132,9 @@ impl AbortMonitor {
         if now.saturating_duration_since(since) < self.grace_period {
             return Ok(());
         }
-        Err(Abort::because(format!("the cluster is unhealthy: {problem}")))
+        Err(Abort::because(format!(
+            "the cluster is unhealthy: {problem}"
+        )))
     }
 
     /// Checks the conditions that abort the drill without a grace period.
@@ -127,7 +143,10 @@ impl AbortMonitor {
             Some(drill) if drill == self.drill => {}
             Some(other) => {
                 let why = format!("drill {other} runs instead");
-                return Err(Abort { why, may_move: false });
+                return Err(Abort {
+                    why,
+                    may_move: false,
+                });
             }
             None => return Err(Abort::because("the drill was ended without its runner")),
         }
@@ -150,11 +169,18 @@ impl AbortMonitor {
         if cluster.leader.is_none() {
             return Some("there is no leader".to_owned());
         }
-        if let Some(node) = self.heard.iter().find(|node| !cluster.heard.contains(*node)) {
+        if let Some(node) = self
+            .heard
+            .iter()
+            .find(|node| !cluster.heard.contains(*node))
+        {
             return Some(format!("{node} is not heard"));
         }
         let verdict = |name| cluster.verdicts.get(name).copied().unwrap_or_default();
-        let sick = self.healthy.iter().find(|name| verdict(name) == Verdict::Unhealthy)?;
+        let sick = self
+            .healthy
+            .iter()
+            .find(|name| verdict(name) == Verdict::Unhealthy)?;
         Some(format!("{sick} is unhealthy"))
     }
 }

@@ -1,15 +1,19 @@
 //! Finds the parts of a scenario that are not allowed on a live cluster.
 
 use crate::scenario::{
-    Action, Condition, LeaderRequirement, Limits, MoveDestination, NetworkRequirement, ReturnMethod,
-    Scenario, ScenarioError, ScenarioStep, StoreRequirement,
+    Action, Condition, LeaderRequirement, Limits, MoveDestination, NetworkRequirement,
+    ReturnMethod, Scenario, ScenarioError, ScenarioStep, StoreRequirement,
 };
 use std::ops::Range;
 
 /// Returns an error with file, position and key for each part of a scenario that a live cluster does not
 /// allow. An empty result means that the scenario can run. `text` is the scenario's source.
 pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioError> {
-    let mut findings = Findings { file, text, errors: Vec::new() };
+    let mut findings = Findings {
+        file,
+        text,
+        errors: Vec::new(),
+    };
     let guards = &scenario.guards;
     if guards.store == StoreRequirement::OwnRedis {
         findings.add(
@@ -19,14 +23,25 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
         );
     }
     if guards.network == NetworkRequirement::Lab {
-        findings.add(None, "guards.network", "the scenario needs a lab network; run it in a lab");
+        findings.add(
+            None,
+            "guards.network",
+            "the scenario needs a lab network; run it in a lab",
+        );
     }
-    if matches!(guards.leader, LeaderRequirement::Owner | LeaderRequirement::AtOwnerSite) {
+    if matches!(
+        guards.leader,
+        LeaderRequirement::Owner | LeaderRequirement::AtOwnerSite
+    ) {
         let problem = "on a live cluster the leader may not be at the owner's site, where a failure costs most; use any or away-from-owner-site";
         findings.add(None, "guards.leader", problem);
     }
     if scenario.way_back.by == ReturnMethod::Rebuild {
-        findings.add(None, "return.by", "a drill may not rebuild a live cluster; run it in a lab");
+        findings.add(
+            None,
+            "return.by",
+            "a drill may not rebuild a live cluster; run it in a lab",
+        );
     }
     if scenario.expect.forced_recoveries > 0 {
         findings.add(
@@ -36,7 +51,11 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
         );
     }
     for (number, step) in scenario.steps.iter().enumerate() {
-        findings.check_step(&step.span(), &format!("step {}", number + 1), step.get_ref());
+        findings.check_step(
+            &step.span(),
+            &format!("step {}", number + 1),
+            step.get_ref(),
+        );
     }
     findings.errors
 }
@@ -71,12 +90,12 @@ impl Findings<'_> {
 
 /// Checks whether an action is allowed. The error holds its key and the reason.
 fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
-    const PROCESS: &str =
-        "a drill may not touch a live cluster's processes; run it in a lab, or with `twinsite demo`";
+    const PROCESS: &str = "a drill may not touch a live cluster's processes; run it in a lab, or with `twinsite demo`";
     const NETWORK: &str =
         "a drill may not touch a live cluster's network; run it in a lab, or with `twinsite demo`";
     const HOST: &str = "a drill may not touch a live cluster's hosts; run it in a lab";
-    const PROVIDER: &str = "a drill may not inject faults at a live cluster's provider; run it in a lab";
+    const PROVIDER: &str =
+        "a drill may not inject faults at a live cluster's provider; run it in a lab";
     const SPECIFICATION: &str = "a drill may not change the specification of a live cluster";
     match action {
         Action::Switchover(MoveDestination { refused: false, .. })
@@ -85,13 +104,18 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         | Action::Lead(_)
         | Action::Repeat(_) => Ok(()),
         Action::Wait(wait) => match wait.until {
-            Condition::Silent => Err(("wait.until", "a drill may not wait for an outage on a live cluster")),
-            Condition::AlarmSent => {
-                Err(("wait.until", "a drill may not wait for an alarm on a live cluster"))
-            }
-            Condition::VictimsUnhealthy | Condition::VictimsEnded => {
-                Err(("wait.until", "a drill on a live cluster injects no faults, so it has no victims"))
-            }
+            Condition::Silent => Err((
+                "wait.until",
+                "a drill may not wait for an outage on a live cluster",
+            )),
+            Condition::AlarmSent => Err((
+                "wait.until",
+                "a drill may not wait for an alarm on a live cluster",
+            )),
+            Condition::VictimsUnhealthy | Condition::VictimsEnded => Err((
+                "wait.until",
+                "a drill on a live cluster injects no faults, so it has no victims",
+            )),
             Condition::OwnerChanged
             | Condition::OwnerAtOtherSite
             | Condition::OwnerAtOwnerSite
@@ -140,7 +164,10 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         )),
         Action::Apply(_) => Err(("apply", SPECIFICATION)),
         Action::Rollback => Err(("rollback", SPECIFICATION)),
-        Action::Recover(_) => Err(("recover", "a drill may not force the recovery of a live cluster")),
+        Action::Recover(_) => Err((
+            "recover",
+            "a drill may not force the recovery of a live cluster",
+        )),
     }
 }
 

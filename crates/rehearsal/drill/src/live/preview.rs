@@ -130,7 +130,9 @@ pub async fn prepare(
         }
         planned_sites.push(site);
         let plan = live.plan(site).await?;
-        preview.predicted_outage = preview.predicted_outage.max(plan.outage.saturating_mul(count));
+        preview.predicted_outage = preview
+            .predicted_outage
+            .max(plan.outage.saturating_mul(count));
         preview.rooms = plan.rooms.or(preview.rooms);
         preview.keeps_connections =
             plan.keeps_connections && (preview.keeps_connections || preview.tunnels.is_none());
@@ -150,7 +152,10 @@ pub async fn prepare(
 fn planned(scenario: &Scenario, places: &LiveRoles) -> Result<Vec<PreviewStep>, PreviewError> {
     let mut steps = Vec::new();
     for (number, step) in scenario.steps().enumerate() {
-        let problem = |problem| PreviewError::Step { step: number + 1, problem };
+        let problem = |problem| PreviewError::Step {
+            step: number + 1,
+            problem,
+        };
         add(&mut steps, step, places).map_err(problem)?;
     }
     let at_end = steps.iter().rev().find_map(|step| step.moves_to.as_ref());
@@ -163,7 +168,11 @@ fn planned(scenario: &Scenario, places: &LiveRoles) -> Result<Vec<PreviewStep>, 
     Ok(steps)
 }
 
-fn add(steps: &mut Vec<PreviewStep>, step: &ScenarioStep, places: &LiveRoles) -> Result<(), String> {
+fn add(
+    steps: &mut Vec<PreviewStep>,
+    step: &ScenarioStep,
+    places: &LiveRoles,
+) -> Result<(), String> {
     let (what, moves_to) = match &step.action {
         Action::Switchover(destination) => {
             let site = places.site(&destination.to);
@@ -201,31 +210,61 @@ fn about_cluster(
     places: &LiveRoles,
     status: &LiveStatus,
 ) -> Vec<Guard> {
-    let guard = |name: &str, holds, detail: String| Guard { name: name.to_owned(), holds, detail };
+    let guard = |name: &str, holds, detail: String| Guard {
+        name: name.to_owned(),
+        holds,
+        detail,
+    };
     let mut guards = Vec::new();
     let wanted = scenario.topology.profile;
     if let Some(wanted) = wanted {
-        let detail = format!("the scenario requires {wanted}, and the cluster uses {}", spec.profile);
+        let detail = format!(
+            "the scenario requires {wanted}, and the cluster uses {}",
+            spec.profile
+        );
         guards.push(guard("profile", wanted == spec.profile, detail));
     }
     let leader = status.cluster.leader.as_ref();
     let leader_site = leader.and_then(|leader| places.site_of(leader));
     let (holds, placement) = match scenario.guards.leader {
-        LeaderRequirement::AwayFromOwnerSite => {
-            (leader_site.is_some_and(|site| *site != places.owner_site), " away from the owner's site")
-        }
+        LeaderRequirement::AwayFromOwnerSite => (
+            leader_site.is_some_and(|site| *site != places.owner_site),
+            " away from the owner's site",
+        ),
         LeaderRequirement::Witness => {
             let witnesses = places.voters(&NodeTarget::Witness, None);
-            (leader.is_some_and(|leader| witnesses.contains(leader)), " on the witness")
+            (
+                leader.is_some_and(|leader| witnesses.contains(leader)),
+                " on the witness",
+            )
         }
         _ => (leader.is_some(), ""),
     };
     let name = leader.map_or("nobody", |leader| leader.as_str());
-    let remedy = if holds { "" } else { "; transfer the leadership with `twinsite members lead`" };
-    guards.push(guard("leader", holds, format!("{name} leads; required: a leader{placement}{remedy}")));
-    let moving = if status.cluster.moving { "a move is in progress" } else { "no move is in progress" };
-    guards.push(guard("address-rests", !status.cluster.moving, moving.to_owned()));
-    let unheard: Vec<_> = places.nodes().filter(|node| !status.cluster.heard.contains(*node)).collect();
+    let remedy = if holds {
+        ""
+    } else {
+        "; transfer the leadership with `twinsite members lead`"
+    };
+    guards.push(guard(
+        "leader",
+        holds,
+        format!("{name} leads; required: a leader{placement}{remedy}"),
+    ));
+    let moving = if status.cluster.moving {
+        "a move is in progress"
+    } else {
+        "no move is in progress"
+    };
+    guards.push(guard(
+        "address-rests",
+        !status.cluster.moving,
+        moving.to_owned(),
+    ));
+    let unheard: Vec<_> = places
+        .nodes()
+        .filter(|node| !status.cluster.heard.contains(*node))
+        .collect();
     let names: Vec<_> = unheard.iter().map(|node| node.as_str()).collect();
     let detail = if unheard.is_empty() {
         "every node is reporting".to_owned()
@@ -238,7 +277,9 @@ fn about_cluster(
 
 fn about_move(site: &SiteName, plan: &PlannedMove) -> Guard {
     let failing = plan.rules.iter().filter(|rule| !rule.holds);
-    let failing: Vec<_> = failing.map(|rule| format!("{}: {}", rule.name, rule.detail)).collect();
+    let failing: Vec<_> = failing
+        .map(|rule| format!("{}: {}", rule.name, rule.detail))
+        .collect();
     let detail = match (&plan.refusal, &plan.target) {
         (Some(refusal), _) if failing.is_empty() => refusal.clone(),
         (Some(_), _) => failing.join("; "),
@@ -249,16 +290,25 @@ fn about_move(site: &SiteName, plan: &PlannedMove) -> Guard {
         (None, None) => "no node at that site can take the address".to_owned(),
     };
     let holds = plan.refusal.is_none() && plan.target.is_some();
-    Guard { name: format!("switchover-to-{site}"), holds, detail }
+    Guard {
+        name: format!("switchover-to-{site}"),
+        holds,
+        detail,
+    }
 }
 
 /// Checks that the owner's site can take the address back, before the address leaves it.
 fn way_back(places: &LiveRoles, status: &LiveStatus) -> Guard {
     let site = &places.owner_site;
     let upstreams = places.upstreams().filter(|(at, _)| *at == site);
-    let healthy =
-        upstreams.filter(|(_, name)| status.cluster.verdicts.get(*name) == Some(&Verdict::Healthy)).count();
+    let healthy = upstreams
+        .filter(|(_, name)| status.cluster.verdicts.get(*name) == Some(&Verdict::Healthy))
+        .count();
     let wanted = places.healthy_upstreams_min();
     let detail = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
-    Guard { name: "way-back".to_owned(), holds: healthy >= wanted, detail }
+    Guard {
+        name: "way-back".to_owned(),
+        holds: healthy >= wanted,
+        detail,
+    }
 }

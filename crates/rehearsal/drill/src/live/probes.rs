@@ -49,11 +49,19 @@ impl HttpProbes {
             IpAddr::from(Ipv6Addr::UNSPECIFIED)
         };
         let tracker = Mutex::new(Tracker::new(Instant::now()));
-        let shared = Arc::new(LiveProbeState { to, from, recorder: Recorder::default(), tracker });
+        let shared = Arc::new(LiveProbeState {
+            to,
+            from,
+            recorder: Recorder::default(),
+            tracker,
+        });
         let stop = CancellationToken::new();
         let (asking, stopped) = (probe_loop(Arc::clone(&shared)), stop.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(asking).await });
-        Self { shared, _stop: stop.drop_guard() }
+        Self {
+            shared,
+            _stop: stop.drop_guard(),
+        }
     }
 }
 
@@ -97,7 +105,9 @@ impl LiveProbeState {
         let first = self.attempt().await;
         self.recorder.connect(first);
         self.tracker().connected(first);
-        let Err(mut failure) = first else { return self.recorder.request_ok(false) };
+        let Err(mut failure) = first else {
+            return self.recorder.request_ok(false);
+        };
         while Instant::now() < deadline {
             sleep(AGAIN).await;
             match self.attempt().await {
@@ -123,7 +133,9 @@ async fn probe_loop(shared: Arc<LiveProbeState>) {
         ticks.tick().await;
         shared.recorder.lag(due.elapsed());
         due = Instant::now() + EVERY;
-        let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
+        let Ok(place) = Arc::clone(&room).try_acquire_owned() else {
+            continue;
+        };
         let request = Arc::clone(&shared).request();
         tokio::spawn(async move {
             request.await;
@@ -142,14 +154,23 @@ struct Tracker {
 
 impl Tracker {
     fn new(now: Instant) -> Self {
-        Self { last: now, longest: Duration::ZERO, seen: ClientObservations::default() }
+        Self {
+            last: now,
+            longest: Duration::ZERO,
+            seen: ClientObservations::default(),
+        }
     }
 
     /// Resets the counts. Keeps the identity of the last responder.
     fn begin(&mut self, now: Instant) {
         let newest = self.seen.newest.take();
-        *self =
-            Self { seen: ClientObservations { newest, ..ClientObservations::default() }, ..Self::new(now) };
+        *self = Self {
+            seen: ClientObservations {
+                newest,
+                ..ClientObservations::default()
+            },
+            ..Self::new(now)
+        };
     }
 
     fn answered(&mut self, at: Instant, identity: Option<ResponderIdentity>) {
@@ -183,7 +204,10 @@ impl Tracker {
 
     fn seen(&self, now: Instant) -> ClientObservations {
         let gap = self.longest.max(now.saturating_duration_since(self.last));
-        ClientObservations { gap, ..self.seen.clone() }
+        ClientObservations {
+            gap,
+            ..self.seen.clone()
+        }
     }
 }
 
@@ -208,7 +232,10 @@ mod tests {
         tracker.begin(start + 1_000 * MS);
         assert_eq!(
             tracker.seen(start + 1_005 * MS),
-            ClientObservations { gap: 5 * MS, ..ClientObservations::default() }
+            ClientObservations {
+                gap: 5 * MS,
+                ..ClientObservations::default()
+            }
         );
     }
 
@@ -221,7 +248,16 @@ mod tests {
         tracker.attempt_failed(Failure::Unanswered);
         tracker.gave_up();
         let seen = tracker.seen(Instant::now());
-        assert_eq!((seen.ok, seen.failed, seen.refused, seen.broken, seen.given_up), (1, 2, 2, 1, 1));
+        assert_eq!(
+            (
+                seen.ok,
+                seen.failed,
+                seen.refused,
+                seen.broken,
+                seen.given_up
+            ),
+            (1, 2, 2, 1, 1)
+        );
     }
 
     #[tokio::test]
@@ -235,7 +271,10 @@ mod tests {
         loop {
             let seen = probes.seen();
             if seen.given_up > 0 {
-                assert!(seen.gap >= REQUEST_TIMEOUT && seen.refused > 2 && seen.ok == 0, "{seen:?}");
+                assert!(
+                    seen.gap >= REQUEST_TIMEOUT && seen.refused > 2 && seen.ok == 0,
+                    "{seen:?}"
+                );
                 break;
             }
             assert!(Instant::now() < deadline, "{seen:?}");

@@ -7,7 +7,8 @@ use crate::measure::hosts::Period;
 use crate::measure::{Kind, Recording, gap};
 use crate::report::verdict::{MeasurementContext, judge_on};
 use crate::report::{
-    Attempts, DrillReport, DrillVerdict, GapMs, Origin, Requests, RunReport, TimelineEntry, TunnelReport,
+    Attempts, DrillReport, DrillVerdict, GapMs, Origin, Requests, RunReport, TimelineEntry,
+    TunnelReport,
 };
 use crate::report::{phases, spans};
 use crate::scenario::{Limits, Scenario};
@@ -38,17 +39,32 @@ impl ReportInput<'_> {
     /// Builds the report. The gap also covers the return phase, because that affects users too.
     pub(super) fn report(self) -> DrillReport {
         let (fault, fault_wall) = self.fault;
-        let journal: Vec<_> =
-            self.journal.iter().filter(|item| is_about(&item.event, self.ip)).cloned().collect();
-        let observed = Period { from: fault, to: now() };
-        let gap = gap::http(&self.recording.answers, Kind::NewConnection, observed.from, observed.to);
+        let journal: Vec<_> = self
+            .journal
+            .iter()
+            .filter(|item| is_about(&item.event, self.ip))
+            .cloned()
+            .collect();
+        let observed = Period {
+            from: fault,
+            to: now(),
+        };
+        let gap = gap::http(
+            &self.recording.answers,
+            Kind::NewConnection,
+            observed.from,
+            observed.to,
+        );
         let mut spans = spans::of_clients(&self.recording, observed, |at| since(fault, at));
         // A live drill has no keep-alive or WebSocket clients.
         spans.gaps.retain(|gap| gap.clients == "new connections");
         spans.phases = phases::spans(&journal, fault_wall);
         let run = RunReport {
             run: 1,
-            gap_ms: GapMs { http: gap.map(|gap| whole_ms(gap.to - gap.from)), ..GapMs::default() },
+            gap_ms: GapMs {
+                http: gap.map(|gap| whole_ms(gap.to - gap.from)),
+                ..GapMs::default()
+            },
             phases_ms: phases::of(&spans.phases),
             requests: Requests::from(&self.recording.requests),
             connects: Requests::from(&self.recording.connects),
@@ -85,14 +101,31 @@ impl ReportInput<'_> {
             let node = self.spec.node(id);
             node.map_or_else(|| format!("node {id}"), |node| node.name.to_string())
         };
-        let entry = |at_ms, source: &'static str, what| TimelineEntry { at_ms, source: source.into(), what };
-        let done = self.actions.iter().map(|(at, what)| entry(since(fault, *at), "drill", what.clone()));
-        let events = self.journal.iter().filter(|item| is_about(&item.event, self.ip)).filter_map(|item| {
-            let at = item.at.0.cast_signed() - fault_wall.0.cast_signed();
-            Some(entry(at, "cluster", phases::describe_event(&item.event, name)?))
-        });
+        let entry = |at_ms, source: &'static str, what| TimelineEntry {
+            at_ms,
+            source: source.into(),
+            what,
+        };
+        let done = self
+            .actions
+            .iter()
+            .map(|(at, what)| entry(since(fault, *at), "drill", what.clone()));
+        let events = self
+            .journal
+            .iter()
+            .filter(|item| is_about(&item.event, self.ip))
+            .filter_map(|item| {
+                let at = item.at.0.cast_signed() - fault_wall.0.cast_signed();
+                Some(entry(
+                    at,
+                    "cluster",
+                    phases::describe_event(&item.event, name)?,
+                ))
+            });
         let answered = phases::owner_response_lines(&self.recording.answers, fault);
-        let answered = answered.into_iter().map(|(at, what)| entry(since(fault, at), "clients", what));
+        let answered = answered
+            .into_iter()
+            .map(|(at, what)| entry(since(fault, at), "clients", what));
         let mut entries: Vec<_> = done.chain(events).chain(answered).collect();
         entries.sort_by_key(|entry| entry.at_ms);
         entries
@@ -133,11 +166,19 @@ pub(super) fn not_begun(
     began: WallTime,
     why: &str,
 ) -> super::LiveDrillResult {
-    let mut report =
-        judge_on(scenario, &measured_on(spec, Limits::default()), began, Vec::new(), Audit::clean());
+    let mut report = judge_on(
+        scenario,
+        &measured_on(spec, Limits::default()),
+        began,
+        Vec::new(),
+        Audit::clean(),
+    );
     report.broken.insert(0, format!("aborted: {why}"));
     report.verdict = DrillVerdict::Aborted;
-    super::LiveDrillResult { outcome: twinsite_model::DrillOutcome::Aborted, report }
+    super::LiveDrillResult {
+        outcome: twinsite_model::DrillOutcome::Aborted,
+        report,
+    }
 }
 
 /// Returns the report as the cluster stores it: compact JSON within the size limit. To make it fit, lines in
@@ -151,8 +192,11 @@ pub fn summary(report: &DrillReport) -> String {
         if json.len() <= SUMMARY_BYTES_MAX {
             return json;
         }
-        let longest =
-            report.runs.iter_mut().map(|run| &mut run.timeline).max_by_key(|timeline| timeline.len());
+        let longest = report
+            .runs
+            .iter_mut()
+            .map(|run| &mut run.timeline)
+            .max_by_key(|timeline| timeline.len());
         let Some(timeline) = longest.filter(|timeline| timeline.len() > 2) else {
             return shortened_summary(report);
         };
@@ -160,7 +204,10 @@ pub fn summary(report: &DrillReport) -> String {
         let half = (timeline.len() / 4).max(1);
         let removed: Vec<_> = timeline.drain(middle - half..middle).collect();
         // Do not count an earlier omission note as a line.
-        let lines = removed.iter().filter(|entry| entry.source != LEFT_OUT).count() as u64;
+        let lines = removed
+            .iter()
+            .filter(|entry| entry.source != LEFT_OUT)
+            .count() as u64;
         // Only the note was left in the middle, so the timeline is not the cause of the size.
         if lines == 0 {
             return shortened_summary(report);
@@ -171,7 +218,11 @@ pub fn summary(report: &DrillReport) -> String {
         let what = format!("{left_out} lines are left out here");
         timeline.insert(
             (middle - half).min(timeline.len()),
-            TimelineEntry { at_ms, source: LEFT_OUT.into(), what },
+            TimelineEntry {
+                at_ms,
+                source: LEFT_OUT.into(),
+                what,
+            },
         );
     }
 }
@@ -194,5 +245,9 @@ fn shortened_summary(mut report: DrillReport) -> String {
         *line = line.chars().take(200).collect();
     }
     let json = serde_json::to_string(&report).unwrap_or_default();
-    if json.len() <= SUMMARY_BYTES_MAX { json } else { String::new() }
+    if json.len() <= SUMMARY_BYTES_MAX {
+        json
+    } else {
+        String::new()
+    }
 }

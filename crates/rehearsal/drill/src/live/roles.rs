@@ -24,11 +24,21 @@ impl LiveRoles {
         let owner = status.owner.as_ref().map(|(owner, _)| owner.clone());
         let owner = owner.ok_or_else(|| "no node owns the floating address".to_owned())?;
         let owner_site = spec.node_named(&owner).map(|node| node.site.clone());
-        let owner_site = owner_site.ok_or_else(|| format!("the owner, {owner}, is no longer a member"))?;
-        let other = spec.owner_sites(ip).into_iter().find(|site| **site != owner_site);
-        let other_site =
-            other.cloned().ok_or_else(|| format!("only site {owner_site} may own the address"))?;
-        Ok(Self { spec: spec.clone(), owner, owner_site, other_site })
+        let owner_site =
+            owner_site.ok_or_else(|| format!("the owner, {owner}, is no longer a member"))?;
+        let other = spec
+            .owner_sites(ip)
+            .into_iter()
+            .find(|site| **site != owner_site);
+        let other_site = other
+            .cloned()
+            .ok_or_else(|| format!("only site {owner_site} may own the address"))?;
+        Ok(Self {
+            spec: spec.clone(),
+            owner,
+            owner_site,
+            other_site,
+        })
     }
 
     /// Resolves a site target. Returns `None` if there is no such site.
@@ -36,9 +46,12 @@ impl LiveRoles {
         match target {
             SiteTarget::OwnerSite => Some(self.owner_site.clone()),
             SiteTarget::OtherSite => Some(self.other_site.clone()),
-            SiteTarget::WitnessSite => {
-                self.spec.sites.iter().find(|site| site.witness).map(|site| site.name.clone())
-            }
+            SiteTarget::WitnessSite => self
+                .spec
+                .sites
+                .iter()
+                .find(|site| site.witness)
+                .map(|site| site.name.clone()),
             SiteTarget::Named(name) => self.spec.site(name).map(|site| site.name.clone()),
         }
     }
@@ -70,8 +83,12 @@ impl LiveRoles {
         self.spec.nodes.iter().map(|node| &node.name)
     }
 
-    pub(super) fn upstreams(&self) -> impl Iterator<Item = (&SiteName, &twinsite_model::UpstreamName)> {
-        self.spec.http_upstreams().map(|upstream| (&upstream.site, &upstream.name))
+    pub(super) fn upstreams(
+        &self,
+    ) -> impl Iterator<Item = (&SiteName, &twinsite_model::UpstreamName)> {
+        self.spec
+            .http_upstreams()
+            .map(|upstream| (&upstream.site, &upstream.name))
     }
 
     pub(super) fn healthy_upstreams_min(&self) -> usize {

@@ -16,7 +16,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterSpec, DrillId, DrillOutcome, Event, NodeName, SiteName, Timing, WallTime};
+use twinsite_model::{
+    ClusterSpec, DrillId, DrillOutcome, Event, NodeName, SiteName, Timing, WallTime,
+};
 
 /// Interval between checks of the abort conditions.
 const POLL: Duration = Duration::from_millis(50);
@@ -141,11 +143,19 @@ impl<'a> Run<'a> {
     ) -> Result<Self, String> {
         let timing = drill_context.spec.timing();
         let changes = live.watch().await.map_err(|error| error.to_string())?;
-        let before = live.live_status().await.map_err(|error| error.to_string())?;
+        let before = live
+            .live_status()
+            .await
+            .map_err(|error| error.to_string())?;
         let places = LiveRoles::new(&drill_context.spec, &drill_context.ip, &before.cluster)?;
         let ip = drill_context.ip.name.clone();
-        let abort_monitor =
-            AbortMonitor::new(drill_context.drill, drill_context.me.clone(), ip, &timing, &before);
+        let abort_monitor = AbortMonitor::new(
+            drill_context.drill,
+            drill_context.me.clone(),
+            ip,
+            &timing,
+            &before,
+        );
         let now = now();
         Ok(Self {
             scenario,
@@ -179,7 +189,9 @@ impl<'a> Run<'a> {
     async fn perform(&mut self) -> Result<(), Abort> {
         self.pass(BEFORE).await?;
         if !self.wait(ANSWER_MAX, Self::answering).await? {
-            return Err(Abort::because("the floating address does not answer requests from this node"));
+            return Err(Abort::because(
+                "the floating address does not answer requests from this node",
+            ));
         }
         self.fault = (now(), wall_now());
         self.probes.begin();
@@ -190,12 +202,21 @@ impl<'a> Run<'a> {
         self.phase = Phase::Settling;
         self.set_activity("waiting for the cluster to settle");
         let settle = self.scenario.observe.settle.in_timing(&self.timing);
-        if !self.wait(settle, |run| run.answering() && !run.newest.cluster.moving).await? {
-            self.broken.push(format!("the cluster did not settle within {settle:?} after the last step"));
+        if !self
+            .wait(settle, |run| run.answering() && !run.newest.cluster.moving)
+            .await?
+        {
+            self.broken.push(format!(
+                "the cluster did not settle within {settle:?} after the last step"
+            ));
         }
         self.pass(self.scenario.observe.hold.0).await?;
         let ip = &self.drill_context.ip.name;
-        let moves = verdict::moves(self.journal.iter().filter(|item| report::is_about(&item.event, ip)));
+        let moves = verdict::moves(
+            self.journal
+                .iter()
+                .filter(|item| report::is_about(&item.event, ip)),
+        );
         let checks = verdict::expectations(
             &self.scenario.expect,
             |node| self.places.site_of(node),
@@ -204,7 +225,12 @@ impl<'a> Run<'a> {
             &self.places.other_site,
             moves,
         );
-        self.broken.extend(checks.iter().filter(|check| !check.holds).map(|check| check.line.clone()));
+        self.broken.extend(
+            checks
+                .iter()
+                .filter(|check| !check.holds)
+                .map(|check| check.line.clone()),
+        );
         self.expectations = checks;
         Ok(())
     }
@@ -221,7 +247,9 @@ impl<'a> Run<'a> {
         self.phase = Phase::WayBack;
         let return_timeout = self.scenario.way_back.within.in_timing(&self.timing);
         let why = aborted.as_ref().map(|abort| abort.why.as_str());
-        let back = self.way_back(why, may_move, now() + return_timeout.max(limits::ASK_MAX)).await;
+        let back = self
+            .way_back(why, may_move, now() + return_timeout.max(limits::ASK_MAX))
+            .await;
         if let Err(problem) = back {
             self.broken.push(format!("the return failed: {problem}"));
         }
@@ -264,7 +292,10 @@ impl<'a> Run<'a> {
     }
 
     fn report_progress(&mut self) {
-        if self.reported_at.is_some_and(|reported_at| now().duration_since(reported_at) < PROGRESS_INTERVAL) {
+        if self
+            .reported_at
+            .is_some_and(|reported_at| now().duration_since(reported_at) < PROGRESS_INTERVAL)
+        {
             return;
         }
         self.reported_at = Some(now());
@@ -306,8 +337,14 @@ impl<'a> Run<'a> {
     /// Checks all abort conditions.
     async fn check(&mut self) -> Result<(), Abort> {
         self.report_progress();
-        let due = self.looked.is_none_or(|looked| now().duration_since(looked) >= LOOK_EVERY);
-        let look = if due { Some(fetch_status(self.live).await) } else { None };
+        let due = self
+            .looked
+            .is_none_or(|looked| now().duration_since(looked) >= LOOK_EVERY);
+        let look = if due {
+            Some(fetch_status(self.live).await)
+        } else {
+            None
+        };
         self.take_changes()?;
         let now = now();
         if let Some(look) = look {
@@ -336,7 +373,10 @@ impl<'a> Run<'a> {
         while let Ok(item) = self.changes.try_recv() {
             let heard = self.abort_monitor.on_event(&item);
             found = found.and(heard);
-            let dull = matches!(item.event, Event::RoomPinned { .. } | Event::RoomsExpired { .. });
+            let dull = matches!(
+                item.event,
+                Event::RoomPinned { .. } | Event::RoomsExpired { .. }
+            );
             if self.journal.len() < JOURNAL_MAX && !dull {
                 self.journal.push(item);
             }
@@ -350,7 +390,9 @@ impl<'a> Run<'a> {
         // An event here is either the drill's own or a real one. The cluster's safety rules protect a real
         // move from the drill.
         self.take_changes().ok();
-        self.newest = fetch_status(self.live).await.map_err(|error| error.to_string())?;
+        self.newest = fetch_status(self.live)
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(())
     }
 
@@ -387,7 +429,11 @@ impl<'a> Run<'a> {
 const RECENT: Duration = Duration::from_millis(500);
 
 fn owner_in_words(status: &LiveStatus) -> Option<String> {
-    status.cluster.owner.as_ref().map(|(node, token)| format!("{node} ({token})"))
+    status
+        .cluster
+        .owner
+        .as_ref()
+        .map(|(node, token)| format!("{node} ({token})"))
 }
 
 /// Fetches the cluster's status, with a timeout.
@@ -398,5 +444,7 @@ async fn fetch_status(live: &dyn LiveCluster) -> Result<LiveStatus, ClusterApiEr
         forbidden: false,
         no_candidate: false,
     };
-    timeout(LOOK_MAX, live.live_status()).await.unwrap_or_else(|_| Err(late()))
+    timeout(LOOK_MAX, live.live_status())
+        .await
+        .unwrap_or_else(|_| Err(late()))
 }

@@ -28,7 +28,10 @@ impl StepExecutor for Run<'_> {
     }
 
     async fn execute(&mut self, action: &Action) -> Result<(), Interruption<Abort>> {
-        self.perform_action(action).await.map_err(Interruption::Aborted)?.map_err(Interruption::Failed)
+        self.perform_action(action)
+            .await
+            .map_err(Interruption::Aborted)?
+            .map_err(Interruption::Failed)
     }
 }
 
@@ -68,7 +71,9 @@ impl Run<'_> {
             }
             Action::Wait(wait) => self.wait_for(wait).await,
             // `admissible` has already rejected this.
-            _ => Ok(Err("this action cannot be done on a live cluster".to_owned())),
+            _ => Ok(Err(
+                "this action cannot be done on a live cluster".to_owned()
+            )),
         }
     }
 
@@ -104,11 +109,21 @@ impl Run<'_> {
 
     /// Transfers the leadership to a voter among `to` that is not the leader.
     async fn lead(&mut self, to: &NodeTarget) -> Result<StepOutcome, Abort> {
-        let owner = self.newest.cluster.owner.as_ref().map(|(owner, _)| owner.clone());
+        let owner = self
+            .newest
+            .cluster
+            .owner
+            .as_ref()
+            .map(|(owner, _)| owner.clone());
         let leader = self.newest.cluster.leader.clone();
         let voters = self.places.voters(to, owner.as_ref());
-        let Some(next) = voters.into_iter().find(|voter| Some(voter) != leader.as_ref()) else {
-            self.record_action(format!("leadership to {to}: skipped, no voter there other than the leader"));
+        let Some(next) = voters
+            .into_iter()
+            .find(|voter| Some(voter) != leader.as_ref())
+        else {
+            self.record_action(format!(
+                "leadership to {to}: skipped, no voter there other than the leader"
+            ));
             return Ok(Ok(()));
         };
         self.record_action(format!("leadership to {next}"));
@@ -117,8 +132,16 @@ impl Run<'_> {
         if done.is_err() {
             return Ok(done);
         }
-        let leads = self.wait(LEAD_MAX, |run| run.newest.cluster.leader.as_ref() == Some(&next)).await?;
-        Ok(if leads { Ok(()) } else { Err(format!("{next} does not lead after {LEAD_MAX:?}")) })
+        let leads = self
+            .wait(LEAD_MAX, |run| {
+                run.newest.cluster.leader.as_ref() == Some(&next)
+            })
+            .await?;
+        Ok(if leads {
+            Ok(())
+        } else {
+            Err(format!("{next} does not lead after {LEAD_MAX:?}"))
+        })
     }
 
     async fn wait_for(&mut self, wait: &WaitStep) -> Result<StepOutcome, Abort> {
@@ -129,14 +152,20 @@ impl Run<'_> {
         Ok(if so {
             Ok(())
         } else {
-            Err(format!("condition not met within {wait_timeout:?}: {}", until.as_str()))
+            Err(format!(
+                "condition not met within {wait_timeout:?}: {}",
+                until.as_str()
+            ))
         })
     }
 
     fn holds(&self, condition: Condition) -> bool {
         let answered = self.answered_by();
         let answered_at = |site: &SiteName| {
-            answered.as_ref().and_then(|identity| self.places.site_of(&identity.node)) == Some(site)
+            answered
+                .as_ref()
+                .and_then(|identity| self.places.site_of(&identity.node))
+                == Some(site)
         };
         let cluster = &self.newest.cluster;
         match condition {
@@ -151,7 +180,10 @@ impl Run<'_> {
             Condition::MovesEnded => !cluster.moving,
             Condition::RedisPaired => cluster.redis.as_ref().is_some_and(|redis| redis.paired),
             Condition::RedisAtOtherSite => {
-                let site = cluster.redis.as_ref().and_then(|redis| self.places.site_of(&redis.node));
+                let site = cluster
+                    .redis
+                    .as_ref()
+                    .and_then(|redis| self.places.site_of(&redis.node));
                 site == Some(&self.places.other_site)
             }
             Condition::Healthy => {
@@ -160,7 +192,10 @@ impl Run<'_> {
                     && cluster.owner.is_some()
                     && !cluster.moving
                     && self.places.nodes().all(|node| cluster.heard.contains(node))
-                    && self.places.upstreams().all(|(_, name)| verdict(name) == Verdict::Healthy)
+                    && self
+                        .places
+                        .upstreams()
+                        .all(|(_, name)| verdict(name) == Verdict::Healthy)
             }
             // A live drill has no participants.
             Condition::ParticipantsBack => true,
@@ -219,7 +254,9 @@ impl Run<'_> {
                     return Ok(());
                 }
                 Err(error) if now() >= deadline => {
-                    return Err(format!("cannot end the pause ({error}); it expires automatically"));
+                    return Err(format!(
+                        "cannot end the pause ({error}); it expires automatically"
+                    ));
                 }
                 Err(_) => sleep(ASK_AGAIN).await,
             }
@@ -241,7 +278,8 @@ impl Run<'_> {
                     if !called_off {
                         called_off = true;
                         self.record_action("cancelling the move".to_owned());
-                        let off = timeout(ASK_MAX, self.live.cancel_move(why.unwrap_or_default())).await;
+                        let off =
+                            timeout(ASK_MAX, self.live.cancel_move(why.unwrap_or_default())).await;
                         if let Ok(Err(error)) = off {
                             self.record_action(format!("cannot cancel the move: {error}"));
                         }

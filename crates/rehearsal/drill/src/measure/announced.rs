@@ -19,24 +19,37 @@ pub struct SettledPeriod {
 
 /// Returns the longest total time in which one instance announced a wrong address, with a description. A
 /// wrong sample counts until the next sample, and for at least 1 ms.
-pub fn mismatch(samples: &[AnnouncedSample], settled: &[SettledPeriod]) -> (Duration, Option<String>) {
+pub fn mismatch(
+    samples: &[AnnouncedSample],
+    settled: &[SettledPeriod],
+) -> (Duration, Option<String>) {
     let mut by_instance: BTreeMap<&UpstreamName, Vec<&AnnouncedSample>> = BTreeMap::new();
     for sample in samples {
-        by_instance.entry(&sample.instance).or_default().push(sample);
+        by_instance
+            .entry(&sample.instance)
+            .or_default()
+            .push(sample);
     }
     let mut worst = (Duration::ZERO, None);
     for (instance, samples) in by_instance {
         let mut total = Duration::ZERO;
         let mut evidence = None;
         for (index, sample) in samples.iter().enumerate() {
-            let window = settled.iter().find(|window| (window.from..window.to).contains(&sample.at));
+            let window = settled
+                .iter()
+                .find(|window| (window.from..window.to).contains(&sample.at));
             let expected = window.and_then(|window| Some((window, window.expected.get(instance)?)));
-            let Some((window, expected)) = expected.filter(|(_, right)| sample.address != Some(**right))
+            let Some((window, expected)) =
+                expected.filter(|(_, right)| sample.address != Some(**right))
             else {
                 continue;
             };
-            let until = samples.get(index + 1).map_or(window.to, |next| next.at.min(window.to));
-            total += until.duration_since(sample.at).max(Duration::from_millis(1));
+            let until = samples
+                .get(index + 1)
+                .map_or(window.to, |next| next.at.min(window.to));
+            total += until
+                .duration_since(sample.at)
+                .max(Duration::from_millis(1));
             evidence = Some(match sample.address {
                 Some(wrong) => format!("{instance} announced {wrong}, not {expected}"),
                 None => format!("{instance} announced no address, expected {expected}"),
@@ -59,7 +72,10 @@ mod tests {
     fn only_settled_times_count() {
         let start = Instant::now();
         let name: UpstreamName = "gra-meet-1".parse().unwrap();
-        let [right, wrong]: [IpAddr; 2] = ["127.7.0.10".parse().unwrap(), "127.7.1.100".parse().unwrap()];
+        let [right, wrong]: [IpAddr; 2] = [
+            "127.7.0.10".parse().unwrap(),
+            "127.7.1.100".parse().unwrap(),
+        ];
         let sample = |ms: u32, address| AnnouncedSample {
             at: start + ms * MS,
             instance: name.clone(),
@@ -70,10 +86,21 @@ mod tests {
             to: start + to * MS,
             expected: BTreeMap::from([(name.clone(), right)]),
         };
-        let samples = [sample(0, right), sample(100, wrong), sample(200, wrong), sample(300, right)];
-        assert_eq!(mismatch(&samples, &[settled(0, 100), settled(250, 400)]).0, Duration::ZERO);
+        let samples = [
+            sample(0, right),
+            sample(100, wrong),
+            sample(200, wrong),
+            sample(300, right),
+        ];
+        assert_eq!(
+            mismatch(&samples, &[settled(0, 100), settled(250, 400)]).0,
+            Duration::ZERO
+        );
         let (total, evidence) = mismatch(&samples, &[settled(0, 400)]);
         assert_eq!(total, 200 * MS);
-        assert_eq!(evidence.unwrap(), "gra-meet-1 announced 127.7.1.100, not 127.7.0.10");
+        assert_eq!(
+            evidence.unwrap(),
+            "gra-meet-1 announced 127.7.1.100, not 127.7.0.10"
+        );
     }
 }

@@ -16,14 +16,24 @@ const PERIODS_MAX: usize = 10_000;
 pub fn by_node(answers: &[ResponseRecord], until: Instant) -> BTreeMap<NodeName, Vec<Period>> {
     let mut moments: BTreeMap<&NodeName, Vec<Instant>> = BTreeMap::new();
     let mut newest = None;
-    for answer in answers.iter().filter(|answer| answer.floating && answer.received <= until) {
-        let is_current = |it: &&ResponderIdentity| answer.kind == Kind::NewConnection || it.token >= newest;
+    for answer in answers
+        .iter()
+        .filter(|answer| answer.floating && answer.received <= until)
+    {
+        let is_current =
+            |it: &&ResponderIdentity| answer.kind == Kind::NewConnection || it.token >= newest;
         if let Some(identity) = answer.identity.as_ref().filter(is_current) {
             newest = newest.max(identity.token);
-            moments.entry(&identity.node).or_default().push(answer.received);
+            moments
+                .entry(&identity.node)
+                .or_default()
+                .push(answer.received);
         }
     }
-    moments.into_iter().map(|(node, moments)| (node.clone(), periods(moments))).collect()
+    moments
+        .into_iter()
+        .map(|(node, moments)| (node.clone(), periods(moments)))
+        .collect()
 }
 
 fn periods(mut moments: Vec<Instant>) -> Vec<Period> {
@@ -33,7 +43,10 @@ fn periods(mut moments: Vec<Instant>) -> Vec<Period> {
         let kept = periods.len();
         match periods.last_mut() {
             Some(period) if moment.duration_since(period.to) <= TOGETHER => period.to = moment,
-            _ if kept < PERIODS_MAX => periods.push(Period { from: moment, to: moment }),
+            _ if kept < PERIODS_MAX => periods.push(Period {
+                from: moment,
+                to: moment,
+            }),
             _ => break,
         }
     }
@@ -53,7 +66,10 @@ mod tests {
             kind: Kind::NewConnection,
             sent: None,
             received: at(ms),
-            identity: Some(ResponderIdentity { node: node.parse().unwrap(), token: None }),
+            identity: Some(ResponderIdentity {
+                node: node.parse().unwrap(),
+                token: None,
+            }),
             floating,
         };
         let answers = [
@@ -63,12 +79,21 @@ mod tests {
             answer("sbg-1", 200, true),
             answer("sbg-1", 220, false),
             answer("sbg-1", 900, true),
-            ResponseRecord { identity: None, ..answer("gra-1", 195, true) },
+            ResponseRecord {
+                identity: None,
+                ..answer("gra-1", 195, true)
+            },
         ];
         let found = by_node(&answers, at(500));
-        let period = |from, to| Period { from: at(from), to: at(to) };
+        let period = |from, to| Period {
+            from: at(from),
+            to: at(to),
+        };
         let expected = [
-            ("gra-1".parse().unwrap(), vec![period(10, 90), period(191, 191)]),
+            (
+                "gra-1".parse().unwrap(),
+                vec![period(10, 90), period(191, 191)],
+            ),
             ("sbg-1".parse().unwrap(), vec![period(200, 200)]),
         ];
         assert_eq!(found, BTreeMap::from(expected));

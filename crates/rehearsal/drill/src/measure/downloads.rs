@@ -24,7 +24,10 @@ pub fn failing_periods(downloads: &[Download]) -> Vec<Period> {
     for Download { began, is_complete } in downloads {
         match periods.last_mut().filter(|_| complete < COMPLETE_IN_A_ROW) {
             Some(period) if !is_complete || complete == 0 => period.to = began,
-            None if !is_complete => periods.push(Period { from: began, to: began }),
+            None if !is_complete => periods.push(Period {
+                from: began,
+                to: began,
+            }),
             Some(_) | None => {}
         }
         complete = if is_complete { complete + 1 } else { 0 };
@@ -48,7 +51,10 @@ mod tests {
         // Downloads are recorded when they end, and so in any order.
         downloads.reverse();
         let second = |at: Instant| at.duration_since(start).as_secs();
-        failing_periods(&downloads).iter().map(|period| (second(period.from), second(period.to))).collect()
+        failing_periods(&downloads)
+            .iter()
+            .map(|period| (second(period.from), second(period.to)))
+            .collect()
     }
 
     #[test]

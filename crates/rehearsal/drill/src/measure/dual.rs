@@ -34,18 +34,27 @@ struct TokenPeriod {
 ///
 /// After a planned move, the former owner may keep its connections, and the new owner relays their packets. `is_kept`
 /// selects the tokens that ended so. They must accept no further connection, but may still respond on their own.
-pub fn find(answers: &[ResponseRecord], slack: Duration, is_kept: impl Fn(Token) -> bool) -> OwnerOverlap {
+pub fn find(
+    answers: &[ResponseRecord],
+    slack: Duration,
+    is_kept: impl Fn(Token) -> bool,
+) -> OwnerOverlap {
     let mut in_order: Vec<_> = answers.iter().filter(|answer| answer.floating).collect();
     in_order.sort_by_key(|answer| answer.received);
     let mut tenures: BTreeMap<Token, TokenPeriod> = BTreeMap::new();
     let mut dual = OwnerOverlap::default();
     for answer in in_order {
-        let Some(identity) = &answer.identity else { continue };
-        let Some(token) = identity.token else { continue };
+        let Some(identity) = &answer.identity else {
+            continue;
+        };
+        let Some(token) = identity.token else {
+            continue;
+        };
         dual.traced += 1;
         let newer = tenures.range((Bound::Excluded(token), Bound::Unbounded));
-        if let Some((newer, since)) =
-            newer.map(|(newer, leader_term)| (*newer, leader_term.first)).min_by_key(|n| n.1)
+        if let Some((newer, since)) = newer
+            .map(|(newer, leader_term)| (*newer, leader_term.first))
+            .min_by_key(|n| n.1)
         {
             let late = answer.received.duration_since(since);
             let is_asked_late = answer.sent.is_some_and(|sent| sent >= since);
@@ -74,7 +83,9 @@ pub fn find(answers: &[ResponseRecord], slack: Duration, is_kept: impl Fn(Token)
                 };
                 tenures.insert(token, leader_term);
             }
-            Some(leader_term) if leader_term.node == identity.node => leader_term.last = answer.received,
+            Some(leader_term) if leader_term.node == identity.node => {
+                leader_term.last = answer.received
+            }
             Some(leader_term) => {
                 let overlap = answer.received.duration_since(leader_term.first);
                 let other = leader_term.node.clone();
@@ -146,7 +157,12 @@ mod tests {
             clock.answer(Kind::KeepAlive, "gra-1", 1, Some(299), 305),
         ];
         let dual = find(&seen, SLACK, |_| false);
-        assert_eq!((dual.overlap, dual.traced), (Duration::ZERO, 3), "{:?}", dual.evidence);
+        assert_eq!(
+            (dual.overlap, dual.traced),
+            (Duration::ZERO, 3),
+            "{:?}",
+            dual.evidence
+        );
     }
 
     #[test]
@@ -154,9 +170,18 @@ mod tests {
         let clock = Clock(Instant::now());
         let overlap = |kind, sent| {
             let new_owner = clock.answer(Kind::NewConnection, "sbg-1", 2, Some(300), 301);
-            find(&[new_owner, clock.answer(kind, "gra-1", 1, Some(sent), 900)], SLACK, |_| true).overlap
+            find(
+                &[new_owner, clock.answer(kind, "gra-1", 1, Some(sent), 900)],
+                SLACK,
+                |_| true,
+            )
+            .overlap
         };
-        for (kind, sent) in [(Kind::Tunnel, 800), (Kind::KeepAlive, 800), (Kind::NewConnection, 200)] {
+        for (kind, sent) in [
+            (Kind::Tunnel, 800),
+            (Kind::KeepAlive, 800),
+            (Kind::NewConnection, 200),
+        ] {
             assert_eq!(overlap(kind, sent), Duration::ZERO, "{kind:?}");
         }
         assert_eq!(overlap(Kind::NewConnection, 800), 599 * MS);
@@ -201,7 +226,10 @@ mod tests {
         let clock = Clock(Instant::now());
         let seen = [
             clock.answer(Kind::NewConnection, "sbg-1", 2, Some(0), 1),
-            ResponseRecord { floating: false, ..clock.answer(Kind::KeepAlive, "gra-1", 1, Some(50), 51) },
+            ResponseRecord {
+                floating: false,
+                ..clock.answer(Kind::KeepAlive, "gra-1", 1, Some(50), 51)
+            },
         ];
         assert_eq!(find(&seen, SLACK, |_| false).overlap, Duration::ZERO);
     }
@@ -210,7 +238,18 @@ mod tests {
     fn responses_without_an_identity_are_not_counted() {
         let clock = Clock(Instant::now());
         let answer = clock.answer(Kind::KeepAlive, "gra-1", 1, Some(0), 1);
-        assert_eq!(find(&[ResponseRecord { identity: None, ..answer }], SLACK, |_| false).traced, 0);
+        assert_eq!(
+            find(
+                &[ResponseRecord {
+                    identity: None,
+                    ..answer
+                }],
+                SLACK,
+                |_| false
+            )
+            .traced,
+            0
+        );
     }
 
     proptest::proptest! {

@@ -11,12 +11,22 @@ pub fn longest(moments: impl IntoIterator<Item = Instant>, from: Instant, to: In
     let mut moments: Vec<_> = moments.into_iter().filter(|moment| *moment <= to).collect();
     moments.sort_unstable();
     let first_inside = moments.partition_point(|moment| *moment <= from);
-    let before = first_inside.checked_sub(1).and_then(|index| moments.get(index)).copied().unwrap_or(from);
+    let before = first_inside
+        .checked_sub(1)
+        .and_then(|index| moments.get(index))
+        .copied()
+        .unwrap_or(from);
     let mut last = before;
-    let mut longest = Period { from: before, to: before };
+    let mut longest = Period {
+        from: before,
+        to: before,
+    };
     for moment in moments.drain(..).skip(first_inside).chain([to]) {
         if moment.duration_since(last) > longest.lasts() {
-            longest = Period { from: last, to: moment };
+            longest = Period {
+                from: last,
+                to: moment,
+            };
         }
         last = moment;
     }
@@ -25,14 +35,19 @@ pub fn longest(moments: impl IntoIterator<Item = Instant>, from: Instant, to: In
 
 /// Returns the longest period in which no HTTP client of this kind got a response.
 pub fn http(answers: &[ResponseRecord], kind: Kind, from: Instant, to: Instant) -> Option<Period> {
-    let mut moments = answers.iter().filter(|answer| answer.kind == kind && answer.floating).peekable();
+    let mut moments = answers
+        .iter()
+        .filter(|answer| answer.kind == kind && answer.floating)
+        .peekable();
     moments.peek()?;
     Some(longest(moments.map(|answer| answer.received), from, to))
 }
 
 /// Returns the longest period in which no participant got an echo of its messages.
 pub fn websocket(answers: &[ResponseRecord], from: Instant, to: Instant) -> Option<Period> {
-    let answers = answers.iter().filter(|answer| answer.kind == Kind::Tunnel && answer.sent.is_some());
+    let answers = answers
+        .iter()
+        .filter(|answer| answer.kind == Kind::Tunnel && answer.sent.is_some());
     let mut moments = answers.map(|answer| answer.received).peekable();
     moments.peek()?;
     Some(longest(moments, from, to))
@@ -53,16 +68,22 @@ pub struct Tunnels {
 pub fn tunnels(tunnels: &[Tunnel], from: Instant, to: Instant) -> Tunnels {
     let mut found = Tunnels::default();
     for tunnel in tunnels {
-        let Some(lost) = tunnel.lost.filter(|lost| (from..=to).contains(lost)) else { continue };
+        let Some(lost) = tunnel.lost.filter(|lost| (from..=to).contains(lost)) else {
+            continue;
+        };
         found.lost += 1;
         let successors = tunnels.iter().filter(|other| {
-            other.participant == tunnel.participant && other.opened > tunnel.opened && other.opened <= to
+            other.participant == tunnel.participant
+                && other.opened > tunnel.opened
+                && other.opened <= to
         });
         // For the participant the outage starts at the last message, not when the loss is detected.
         let silent_since = tunnel.last.min(lost).max(from);
         let back = successors.map(|other| other.opened).min();
         found.back += usize::from(back.is_some());
-        found.longest = found.longest.max(back.unwrap_or(to).duration_since(silent_since));
+        found.longest = found
+            .longest
+            .max(back.unwrap_or(to).duration_since(silent_since));
     }
     found
 }
@@ -78,7 +99,13 @@ mod tests {
         let start = Instant::now();
         let at = |ms: u32| start + ms * MS;
         let moments = [10, 12, 14, 380, 382].map(at);
-        assert_eq!(longest(moments, at(15), at(400)), Period { from: at(14), to: at(380) });
+        assert_eq!(
+            longest(moments, at(15), at(400)),
+            Period {
+                from: at(14),
+                to: at(380)
+            }
+        );
         // An earlier gap does not belong to this fault.
         let moments = [10, 200, 202, 230, 240].map(at);
         assert_eq!(longest(moments, at(203), at(241)).lasts(), 28 * MS);
@@ -88,10 +115,19 @@ mod tests {
     fn an_outage_without_end_counts_to_the_end_of_the_window() {
         let start = Instant::now();
         let at = |ms: u32| start + ms * MS;
-        assert_eq!(longest([at(10)], at(11), at(500)), Period { from: at(10), to: at(500) });
+        assert_eq!(
+            longest([at(10)], at(11), at(500)),
+            Period {
+                from: at(10),
+                to: at(500)
+            }
+        );
         assert_eq!(longest([], at(100), at(500)).lasts(), 400 * MS);
         // Responses after the window are ignored.
-        assert_eq!(longest([at(10), at(900)], at(11), at(500)).lasts(), 490 * MS);
+        assert_eq!(
+            longest([at(10), at(900)], at(11), at(500)).lasts(),
+            490 * MS
+        );
     }
 
     #[test]
@@ -113,6 +149,13 @@ mod tests {
             tunnel(2, 0, 100, Some(120)),
         ];
         let found = tunnels(&seen, at(100), at(900));
-        assert_eq!(found, Tunnels { lost: 2, back: 1, longest: 800 * MS });
+        assert_eq!(
+            found,
+            Tunnels {
+                lost: 2,
+                back: 1,
+                longest: 800 * MS
+            }
+        );
     }
 }

@@ -25,33 +25,63 @@ pub struct HolderPeriod {
 impl HolderPeriod {
     /// Starts a period at `at`.
     pub fn beginning(at: Instant, holders: BTreeMap<NodeName, HostAddressState>) -> Self {
-        Self { from: at, to: at, holders }
+        Self {
+            from: at,
+            to: at,
+            holders,
+        }
     }
 
     /// Returns the hosts that answered for the address.
     fn answering(&self) -> impl Iterator<Item = &NodeName> {
-        self.holders.iter().filter(|(_, holding)| holding.answers()).map(|(name, _)| name)
+        self.holders
+            .iter()
+            .filter(|(_, holding)| holding.answers())
+            .map(|(name, _)| name)
     }
 }
 
 /// Returns the total time in which two hosts answered simultaneously, with evidence that names them.
 pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
-    let doubled: Vec<_> = periods.iter().filter(|period| period.answering().count() > 1).collect();
-    let lasted = |period: &HolderPeriod| period.to.duration_since(period.from).max(Duration::from_millis(1));
+    let doubled: Vec<_> = periods
+        .iter()
+        .filter(|period| period.answering().count() > 1)
+        .collect();
+    let lasted = |period: &HolderPeriod| {
+        period
+            .to
+            .duration_since(period.from)
+            .max(Duration::from_millis(1))
+    };
     let lines = doubled.iter().map(|period| {
         let names: Vec<_> = period.answering().map(NodeName::as_str).collect();
         let names = names.join(" and ");
-        let line =
-            format!("the floating address was unblocked on {names} concurrently for {:?}", lasted(period));
-        Evidence { at: period.from, line }
+        let line = format!(
+            "the floating address was unblocked on {names} concurrently for {:?}",
+            lasted(period)
+        );
+        Evidence {
+            at: period.from,
+            line,
+        }
     });
-    (doubled.iter().map(|period| lasted(period)).sum(), lines.collect())
+    (
+        doubled.iter().map(|period| lasted(period)).sum(),
+        lines.collect(),
+    )
 }
 
 /// Returns the total time in which two processes listened simultaneously.
 pub fn doubly_owned(periods: &[OwnerPeriod]) -> Duration {
     let doubled = periods.iter().filter(|period| period.owners.len() > 1);
-    doubled.map(|period| period.to.duration_since(period.from).max(Duration::from_millis(1))).sum()
+    doubled
+        .map(|period| {
+            period
+                .to
+                .duration_since(period.from)
+                .max(Duration::from_millis(1))
+        })
+        .sum()
 }
 
 /// Whether a host's firewall lets the floating address's packets in and out.
@@ -95,7 +125,10 @@ pub fn query_holders<K, E>(
     hosts: &mut [(NodeName, K)],
     mut ask: impl FnMut(&mut K) -> Result<HostAddressState, E>,
 ) -> Result<BTreeMap<NodeName, HostAddressState>, E> {
-    let mut seen = hosts.iter_mut().map(|(_, kernel)| ask(kernel)).collect::<Result<Vec<_>, _>>()?;
+    let mut seen = hosts
+        .iter_mut()
+        .map(|(_, kernel)| ask(kernel))
+        .collect::<Result<Vec<_>, _>>()?;
     let answering: Vec<_> = (0..seen.len()).filter(|at| seen[*at].answers()).collect();
     if let Some((_, earlier)) = answering.split_last() {
         for at in earlier {
@@ -112,30 +145,56 @@ mod tests {
     use std::collections::VecDeque;
 
     fn holding(present: bool, gate: FirewallState) -> HostAddressState {
-        HostAddressState { present, gate, listening: None }
+        HostAddressState {
+            present,
+            gate,
+            listening: None,
+        }
     }
 
     fn host(name: &str, answers: &[HostAddressState]) -> (NodeName, VecDeque<HostAddressState>) {
         (name.parse().unwrap(), answers.iter().copied().collect())
     }
 
-    fn seen(mut hosts: Vec<(NodeName, VecDeque<HostAddressState>)>) -> BTreeMap<NodeName, HostAddressState> {
-        let seen = query_holders(&mut hosts, |answers| answers.pop_front().ok_or("asked too often")).unwrap();
-        assert!(hosts.iter().all(|(_, answers)| answers.is_empty()), "too few queries");
+    fn seen(
+        mut hosts: Vec<(NodeName, VecDeque<HostAddressState>)>,
+    ) -> BTreeMap<NodeName, HostAddressState> {
+        let seen = query_holders(&mut hosts, |answers| {
+            answers.pop_front().ok_or("asked too often")
+        })
+        .unwrap();
+        assert!(
+            hosts.iter().all(|(_, answers)| answers.is_empty()),
+            "too few queries"
+        );
         seen
     }
 
     #[test]
     fn an_address_that_moves_between_queries_is_on_one_host() {
-        let (unblocked, blocked) =
-            (holding(true, FirewallState::Unblocked), holding(true, FirewallState::Blocked));
+        let (unblocked, blocked) = (
+            holding(true, FirewallState::Unblocked),
+            holding(true, FirewallState::Blocked),
+        );
         let absent = holding(false, FirewallState::Blocked);
-        let moved = seen(vec![host("gra-1", &[unblocked, absent]), host("sbg-1", &[unblocked])]);
-        assert_eq!(moved, BTreeMap::from([("sbg-1".parse().unwrap(), unblocked)]));
-        let twice = seen(vec![host("gra-1", &[unblocked, unblocked]), host("sbg-1", &[unblocked])]);
+        let moved = seen(vec![
+            host("gra-1", &[unblocked, absent]),
+            host("sbg-1", &[unblocked]),
+        ]);
+        assert_eq!(
+            moved,
+            BTreeMap::from([("sbg-1".parse().unwrap(), unblocked)])
+        );
+        let twice = seen(vec![
+            host("gra-1", &[unblocked, unblocked]),
+            host("sbg-1", &[unblocked]),
+        ]);
         assert_eq!(twice.len(), 2);
-        let frozen =
-            seen(vec![host("gra-1", &[blocked]), host("gra-2", &[absent]), host("sbg-1", &[unblocked])]);
+        let frozen = seen(vec![
+            host("gra-1", &[blocked]),
+            host("gra-2", &[absent]),
+            host("sbg-1", &[unblocked]),
+        ]);
         assert_eq!(frozen.len(), 2, "a blocked address is recorded too");
     }
 
@@ -145,10 +204,18 @@ mod tests {
         let period = |hosts: &[(&str, FirewallState)]| HolderPeriod {
             from,
             to: from + Duration::from_millis(30),
-            holders: hosts.iter().map(|(name, gate)| (name.parse().unwrap(), holding(true, *gate))).collect(),
+            holders: hosts
+                .iter()
+                .map(|(name, gate)| (name.parse().unwrap(), holding(true, *gate)))
+                .collect(),
         };
-        let legal =
-            [period(&[]), period(&[("gra-1", FirewallState::Blocked), ("sbg-1", FirewallState::Unblocked)])];
+        let legal = [
+            period(&[]),
+            period(&[
+                ("gra-1", FirewallState::Blocked),
+                ("sbg-1", FirewallState::Unblocked),
+            ]),
+        ];
         assert_eq!(doubly_answered(&legal), (Duration::ZERO, Vec::new()));
         let (lasted, lines) = doubly_answered(&[period(&[
             ("gra-1", FirewallState::Missing),

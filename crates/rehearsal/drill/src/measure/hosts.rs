@@ -127,7 +127,14 @@ impl HostProbeLog {
     /// Returns an empty record for a host.
     pub fn new(host: NodeName) -> Self {
         let frames = BTreeMap::new();
-        Self { host, spans: Vec::new(), frames, probes: 0, answers: 0, overflow: false }
+        Self {
+            host,
+            spans: Vec::new(),
+            frames,
+            probes: 0,
+            answers: 0,
+            overflow: false,
+        }
     }
 
     /// Records the result of a probe. Call it in the order in which the probes were sent.
@@ -135,10 +142,21 @@ impl HostProbeLog {
         self.probes += 1;
         self.answers += u64::from(probe.answered.is_some());
         match (self.spans.last_mut(), probe.answered) {
-            (Some(Span { sent, replies: None }), None) => sent.1 = probe.sent,
-            (Some(Span { sent, replies: Some(replies) }), Some(answered))
-                if answered.duration_since(sent.1) <= CONTINUOUS
-                    && replies.last.duration_since(probe.sent) <= CONTINUOUS =>
+            (
+                Some(Span {
+                    sent,
+                    replies: None,
+                }),
+                None,
+            ) => sent.1 = probe.sent,
+            (
+                Some(Span {
+                    sent,
+                    replies: Some(replies),
+                }),
+                Some(answered),
+            ) if answered.duration_since(sent.1) <= CONTINUOUS
+                && replies.last.duration_since(probe.sent) <= CONTINUOUS =>
             {
                 sent.1 = probe.sent;
                 replies.first = replies.first.min(answered);
@@ -155,7 +173,10 @@ impl HostProbeLog {
                     tightest: (probe.sent, answered),
                 });
                 if self.spans.len() < SPANS_MAX {
-                    self.spans.push(Span { sent: (probe.sent, probe.sent), replies });
+                    self.spans.push(Span {
+                        sent: (probe.sent, probe.sent),
+                        replies,
+                    });
                 } else {
                     self.overflow = true;
                 }
@@ -168,8 +189,13 @@ impl HostProbeLog {
         let frames = self.frames.entry(frame).or_default();
         let fits = frames.len() < SPANS_MAX;
         match frames.last_mut() {
-            Some(together) if seen.duration_since(together.last) <= TOGETHER => together.last = seen,
-            _ if fits => frames.push(Frames { first: seen, last: seen }),
+            Some(together) if seen.duration_since(together.last) <= TOGETHER => {
+                together.last = seen
+            }
+            _ if fits => frames.push(Frames {
+                first: seen,
+                last: seen,
+            }),
             _ => self.overflow = true,
         }
     }
@@ -177,7 +203,11 @@ impl HostProbeLog {
     /// Returns the periods without replies: from the first unanswered probe to the next answered one, if there is one.
     fn silent_periods(&self) -> impl Iterator<Item = (Instant, Instant)> {
         let next = self.spans.iter().skip(1).map(Some).chain([None]);
-        let dark = self.spans.iter().zip(next).filter(|(span, _)| span.replies.is_none());
+        let dark = self
+            .spans
+            .iter()
+            .zip(next)
+            .filter(|(span, _)| span.replies.is_none());
         dark.map(|(span, next)| (span.sent.0, next.map_or(span.sent.1, |next| next.sent.0)))
     }
 
@@ -189,7 +219,10 @@ impl HostProbeLog {
             match (span.replies, periods.last_mut()) {
                 (None, _) => dark = span.sent.1.duration_since(span.sent.0),
                 (Some(replies), Some(period)) if dark <= BLINK => period.to = replies.last,
-                (Some(replies), _) => periods.push(Period { from: replies.first, to: replies.last }),
+                (Some(replies), _) => periods.push(Period {
+                    from: replies.first,
+                    to: replies.last,
+                }),
             }
             if span.replies.is_some() {
                 dark = Duration::ZERO;
@@ -271,17 +304,28 @@ pub struct HostProbeAnalysis {
 
 /// Analyses the probes. Time in which no host answered is counted only within `window`.
 pub fn find(probing: &ProbeRecording, window: Period) -> HostProbeAnalysis {
-    let mut found = HostProbeAnalysis { apart: probing.apart, ..HostProbeAnalysis::default() };
+    let mut found = HostProbeAnalysis {
+        apart: probing.apart,
+        ..HostProbeAnalysis::default()
+    };
     if let Some((first, last)) = probing.between {
-        found.every = last.duration_since(first).div_f64(probing.rounds.saturating_sub(1).max(1) as f64);
+        found.every = last
+            .duration_since(first)
+            .div_f64(probing.rounds.saturating_sub(1).max(1) as f64);
     }
     let mut together = Vec::new();
     for (number, one) in probing.hosts.iter().enumerate() {
         for other in &probing.hosts[number + 1..] {
             let at_once = overlaps(&one.spans, &other.spans);
-            for (from, to) in at_once.iter().take(EVIDENCE_MAX.saturating_sub(found.evidence.len())) {
+            for (from, to) in at_once
+                .iter()
+                .take(EVIDENCE_MAX.saturating_sub(found.evidence.len()))
+            {
                 let long = to.duration_since(*from).max(OVERLAP_MIN);
-                let line = format!("{} and {} both answered probes for {long:?}", one.host, other.host);
+                let line = format!(
+                    "{} and {} both answered probes for {long:?}",
+                    one.host, other.host
+                );
                 found.evidence.push(Evidence { at: *from, line });
             }
             together.extend(at_once);
@@ -291,7 +335,10 @@ pub fn find(probing: &ProbeRecording, window: Period) -> HostProbeAnalysis {
         found.evidence.extend(first);
     }
     found.two_hosts = share(joined(together), OVERLAP_MIN);
-    found.nobody = share(periods_without_replies(&probing.hosts, window), Duration::ZERO);
+    found.nobody = share(
+        periods_without_replies(&probing.hosts, window),
+        Duration::ZERO,
+    );
     let answers: u64 = probing.hosts.iter().map(|host| host.answers).sum();
     found.unproven = answers == 0 || probing.hosts.iter().any(|host| host.overflow);
     found.hosts = probing
@@ -324,13 +371,18 @@ fn overlaps(one: &[Span], other: &[Span]) -> Vec<(Instant, Instant)> {
 
 fn overlap(one: &Span, other: &Span) -> Option<(Instant, Instant)> {
     let both = one.proven().zip(other.proven());
-    let both = both.map(|(a, b)| (a.0.max(b.0), a.1.min(b.1))).filter(|(from, to)| from < to);
+    let both = both
+        .map(|(a, b)| (a.0.max(b.0), a.1.min(b.1)))
+        .filter(|(from, to)| from < to);
     let moment = |single: &Span, row: &Span| {
-        let ((sent, answered), (from, to)) =
-            single.replies.map(|replies| replies.tightest).zip(row.proven())?;
+        let ((sent, answered), (from, to)) = single
+            .replies
+            .map(|replies| replies.tightest)
+            .zip(row.proven())?;
         (from <= sent && answered <= to).then_some((sent, sent))
     };
-    both.or_else(|| moment(one, other)).or_else(|| moment(other, one))
+    both.or_else(|| moment(one, other))
+        .or_else(|| moment(other, one))
 }
 
 /// Merges periods that touch or overlap.
@@ -362,7 +414,11 @@ fn periods_without_replies(hosts: &[HostProbeLog], window: Period) -> Vec<(Insta
     let mut all = vec![(window.from, window.to)];
     for host in hosts {
         let mut left = Vec::new();
-        let mut dark = host.silent_periods().map(clip).filter(|(from, to)| from < to).peekable();
+        let mut dark = host
+            .silent_periods()
+            .map(clip)
+            .filter(|(from, to)| from < to)
+            .peekable();
         let mut before = all.into_iter().peekable();
         while let (Some(a), Some(b)) = (before.peek(), dark.peek()) {
             let both = (a.0.max(b.0), a.1.min(b.1));
@@ -386,7 +442,9 @@ fn frames_while_blocked(log: &HostProbeLog, late: Duration) -> (u64, Option<Evid
     let mut times = 0;
     for span in log.spans.iter().filter(|span| span.replies.is_none()) {
         // A burst that includes later frames may have a pause at the span's end, so leave that part out.
-        let Some(to) = span.sent.1.checked_sub(TOGETHER) else { continue };
+        let Some(to) = span.sent.1.checked_sub(TOGETHER) else {
+            continue;
+        };
         let from = span.sent.0 + late;
         let seen = log.frames.iter().find_map(|(frame, all)| {
             // Bursts are sorted, so only the first one that ends at or after `from` can match.
@@ -397,7 +455,10 @@ fn frames_while_blocked(log: &HostProbeLog, late: Duration) -> (u64, Option<Evid
         times += 1;
         evidence.get_or_insert_with(|| {
             let dark = at.duration_since(span.sent.0);
-            let line = format!("{} sent {frame} with the address after being blocked for {dark:?}", log.host);
+            let line = format!(
+                "{} sent {frame} with the address after being blocked for {dark:?}",
+                log.host
+            );
             Evidence { at, line }
         });
     }

@@ -35,16 +35,23 @@ impl ClientRequestCounts {
 
     /// Returns the number of attempts that were refused or got no reply to the connection attempt.
     pub fn refused(&self) -> u64 {
-        self.attempts().filter(|(failure, _)| is_connect_failure(*failure)).map(|(_, count)| count).sum()
+        self.attempts()
+            .filter(|(failure, _)| is_connect_failure(*failure))
+            .map(|(_, count)| count)
+            .sum()
     }
 
     /// Returns the attempts that connected but got no good response, by reason. A reason may appear twice.
     pub fn broken(&self) -> impl Iterator<Item = (Failure, u64)> {
-        self.attempts().filter(|(failure, _)| !is_connect_failure(*failure))
+        self.attempts()
+            .filter(|(failure, _)| !is_connect_failure(*failure))
     }
 
     fn attempts(&self) -> impl Iterator<Item = (Failure, u64)> {
-        self.failed.iter().chain(&self.hidden).map(|(failure, count)| (*failure, *count))
+        self.failed
+            .iter()
+            .chain(&self.hidden)
+            .map(|(failure, count)| (*failure, *count))
     }
 }
 
@@ -118,7 +125,11 @@ impl Recorder {
     pub fn request_failed(&self, failure: Failure) {
         let recording = &mut *self.lock();
         *recording.requests.failed.entry(failure).or_default() += 1;
-        push(&mut recording.failures, (Instant::now(), failure), &mut recording.overflow);
+        push(
+            &mut recording.failures,
+            (Instant::now(), failure),
+            &mut recording.overflow,
+        );
     }
 
     /// Counts a failed attempt that its client retries.
@@ -177,7 +188,11 @@ impl Recorder {
     /// Records that the meeting server rejected a participant permanently.
     pub fn participant_lost(&self, at: Instant) {
         let recording = &mut *self.lock();
-        push(&mut recording.participants_lost, at, &mut recording.overflow);
+        push(
+            &mut recording.participants_lost,
+            at,
+            &mut recording.overflow,
+        );
     }
 
     /// Records a sample of an instance's announced address.
@@ -230,7 +245,11 @@ impl Recorder {
     ) -> BTreeMap<&'a UpstreamName, Option<IpAddr>> {
         let recording = self.lock();
         let last = |name: &'a UpstreamName| {
-            let sample = recording.announced.iter().rev().find(|sample| sample.instance == *name);
+            let sample = recording
+                .announced
+                .iter()
+                .rev()
+                .find(|sample| sample.instance == *name);
             (name, sample.and_then(|sample| sample.address))
         };
         instances.map(last).collect()
@@ -238,20 +257,32 @@ impl Recorder {
 
     /// Returns the number of open WebSocket connections.
     pub fn tunnels_up(&self) -> usize {
-        self.lock().tunnels.iter().filter(|tunnel| tunnel.lost.is_none()).count()
+        self.lock()
+            .tunnels
+            .iter()
+            .filter(|tunnel| tunnel.lost.is_none())
+            .count()
     }
 
     /// When the last answer came through the floating address.
     pub fn last_answer(&self) -> Option<Instant> {
         let recording = self.lock();
-        let newest = recording.answers.iter().rev().find(|answer| answer.floating);
+        let newest = recording
+            .answers
+            .iter()
+            .rev()
+            .find(|answer| answer.floating);
         newest.map(|answer| answer.received)
     }
 
     /// Returns the time and identity of the last response through the floating address that names its node.
     pub fn last_identity(&self) -> Option<(Instant, super::ResponderIdentity)> {
         let recording = self.lock();
-        let mut newest = recording.answers.iter().rev().filter(|answer| answer.floating);
+        let mut newest = recording
+            .answers
+            .iter()
+            .rev()
+            .filter(|answer| answer.floating);
         newest.find_map(|answer| Some((answer.received, answer.identity.clone()?)))
     }
 }

@@ -49,13 +49,20 @@ pub fn splits(tunnels: &[Tunnel], slack: Duration) -> Vec<SplitRoom> {
     }
     let mut found = Vec::new();
     for (room, tunnels) in rooms {
-        let pairs = tunnels.iter().flat_map(|a| tunnels.iter().map(move |b| (a, b)));
+        let pairs = tunnels
+            .iter()
+            .flat_map(|a| tunnels.iter().map(move |b| (a, b)));
         let apart = pairs.filter(|(a, b)| a.instance != b.instance && a.opened <= b.opened);
-        let overlaps = apart.map(|(a, b)| (a.last.min(b.last).saturating_duration_since(b.opened), a, b));
+        let overlaps =
+            apart.map(|(a, b)| (a.last.min(b.last).saturating_duration_since(b.opened), a, b));
         if let Some((overlap, a, b)) = overlaps.max_by_key(|(overlap, ..)| *overlap)
             && overlap > slack
         {
-            found.push(SplitRoom { room, overlap, places: [RoomVisit::of(a), RoomVisit::of(b)] });
+            found.push(SplitRoom {
+                room,
+                overlap,
+                places: [RoomVisit::of(a), RoomVisit::of(b)],
+            });
         }
     }
     found
@@ -100,7 +107,10 @@ mod tests {
         ];
         let found = splits(&seen, 20 * MS);
         assert_eq!(found.len(), 1);
-        let times = found[0].places.clone().map(|place| (place.from - start, place.to - start));
+        let times = found[0]
+            .places
+            .clone()
+            .map(|place| (place.from - start, place.to - start));
         assert_eq!(found[0].overlap, 200 * MS);
         assert_eq!(times, [(Duration::ZERO, 900 * MS), (700 * MS, 1_000 * MS)]);
         // The order of the records does not matter.

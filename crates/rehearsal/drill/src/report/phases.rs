@@ -22,20 +22,33 @@ pub fn spans(journal: &[DrillEvent], fault: WallTime) -> Vec<PhaseSpan> {
                 moves.push(*operation);
                 if moves.len() == 1 {
                     let to_ms = since(item.at).max(0);
-                    spans.push(PhaseSpan { of_move: 1, phase: "detect".into(), from_ms: 0, to_ms });
+                    spans.push(PhaseSpan {
+                        of_move: 1,
+                        phase: "detect".into(),
+                        from_ms: 0,
+                        to_ms,
+                    });
                 }
             }
-            Event::StepStarted { operation, step, .. } => {
+            Event::StepStarted {
+                operation, step, ..
+            } => {
                 begun.entry((*operation, *step)).or_insert(item.at);
             }
-            Event::StepFinished { operation, step, .. } => {
+            Event::StepFinished {
+                operation, step, ..
+            } => {
                 // A step that takes a single commit has no start event.
                 let from = begun.remove(&(*operation, *step)).unwrap_or(item.at);
                 spans.extend(span(&moves, *operation, *step, since(from), since(item.at)));
             }
             Event::OperationEnded { operation, .. } => {
                 // The last step ends with the move.
-                let left: Vec<_> = begun.keys().filter(|(of, _)| of == operation).copied().collect();
+                let left: Vec<_> = begun
+                    .keys()
+                    .filter(|(of, _)| of == operation)
+                    .copied()
+                    .collect();
                 for (of, step) in left {
                     let from = begun.remove(&(of, step)).unwrap_or(item.at);
                     spans.extend(span(&moves, of, step, since(from), since(item.at)));
@@ -48,15 +61,28 @@ pub fn spans(journal: &[DrillEvent], fault: WallTime) -> Vec<PhaseSpan> {
 }
 
 /// Returns the span of a step, if the step belongs to one of `moves`.
-fn span(moves: &[OperationId], of: OperationId, step: Step, from_ms: i64, to_ms: i64) -> Option<PhaseSpan> {
+fn span(
+    moves: &[OperationId],
+    of: OperationId,
+    step: Step,
+    from_ms: i64,
+    to_ms: i64,
+) -> Option<PhaseSpan> {
     let of_move = moves.iter().position(|known| *known == of)? + 1;
-    Some(PhaseSpan { of_move, phase: step.as_str().into(), from_ms, to_ms: to_ms.max(from_ms) })
+    Some(PhaseSpan {
+        of_move,
+        phase: step.as_str().into(),
+        from_ms,
+        to_ms: to_ms.max(from_ms),
+    })
 }
 
 /// Returns the duration of each phase of the first move; all `None` if there was no move.
 pub fn of(spans: &[PhaseSpan]) -> PhasesMs {
     let of_phase = |name: &str| {
-        let span = spans.iter().find(|span| span.of_move == 1 && span.phase == name)?;
+        let span = spans
+            .iter()
+            .find(|span| span.of_move == 1 && span.phase == name)?;
         u64::try_from(span.to_ms.saturating_sub(span.from_ms)).ok()
     };
     PhasesMs {
@@ -73,25 +99,61 @@ pub fn of(spans: &[PhaseSpan]) -> PhasesMs {
 /// Describes an event in one line, without the name of the drill's only address. Returns `None` for events that are irrelevant to a drill.
 pub fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
-        Event::OperationBegan { kind, reason, target, .. } => {
-            format!("{} to {} begins: {}", kind.as_str(), name(*target), reason.as_str())
+        Event::OperationBegan {
+            kind,
+            reason,
+            target,
+            ..
+        } => {
+            format!(
+                "{} to {} begins: {}",
+                kind.as_str(),
+                name(*target),
+                reason.as_str()
+            )
         }
         Event::Retargeted { target, .. } => format!("new target: {}", name(*target)),
-        Event::StepStarted { .. } | Event::RoomPinned { .. } | Event::RoomsExpired { .. } => return None,
-        Event::StepFinished { step, result, detail, .. } if detail.is_empty() => {
+        Event::StepStarted { .. } | Event::RoomPinned { .. } | Event::RoomsExpired { .. } => {
+            return None;
+        }
+        Event::StepFinished {
+            step,
+            result,
+            detail,
+            ..
+        } if detail.is_empty() => {
             format!("{step}: {}", result.as_str())
         }
-        Event::StepFinished { step, result, detail, .. } => format!("{step}: {} ({detail})", result.as_str()),
-        Event::Fenced { token: Some(token), fence, .. } => format!("{token} is fenced: {}", fence.as_str()),
-        Event::Fenced { token: None, fence, .. } => format!("fenced: {}", fence.as_str()),
+        Event::StepFinished {
+            step,
+            result,
+            detail,
+            ..
+        } => format!("{step}: {} ({detail})", result.as_str()),
+        Event::Fenced {
+            token: Some(token),
+            fence,
+            ..
+        } => format!("{token} is fenced: {}", fence.as_str()),
+        Event::Fenced {
+            token: None, fence, ..
+        } => format!("fenced: {}", fence.as_str()),
         Event::OwnerChanged { owner, .. } => {
-            format!("{} owns the address with token {}", name(owner.node), owner.token)
+            format!(
+                "{} owns the address with token {}",
+                name(owner.node),
+                owner.token
+            )
         }
         Event::OperationEnded { outcome, .. } => format!("the move ends: {}", outcome.as_str()),
-        Event::VerdictChanged { upstream, from, to, .. } => {
+        Event::VerdictChanged {
+            upstream, from, to, ..
+        } => {
             format!("{upstream}: {} -> {}", from.as_str(), to.as_str())
         }
-        Event::AnnouncedChanged { upstream, address, .. } => format!("{upstream} announces {address}"),
+        Event::AnnouncedChanged {
+            upstream, address, ..
+        } => format!("{upstream} announces {address}"),
         Event::Paused { by, .. } => format!("automatic moves paused by {by}"),
         Event::Resumed { .. } => "automatic moves resumed".to_owned(),
         Event::ProviderCallSent { call, .. } => format!("{} calls the provider", name(call.by)),
@@ -110,7 +172,8 @@ pub fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
 pub fn owner_response_lines(answers: &[ResponseRecord], fault: Instant) -> Vec<(Instant, String)> {
     let mut spans: BTreeMap<&ResponderIdentity, (Instant, Instant)> = BTreeMap::new();
     let traced = answers.iter().filter(|answer| answer.floating);
-    for (identity, received) in traced.filter_map(|answer| Some((answer.identity.as_ref()?, answer.received)))
+    for (identity, received) in
+        traced.filter_map(|answer| Some((answer.identity.as_ref()?, answer.received)))
     {
         let span = spans.entry(identity).or_insert((received, received));
         *span = (span.0.min(received), span.1.max(received));
@@ -118,7 +181,9 @@ pub fn owner_response_lines(answers: &[ResponseRecord], fault: Instant) -> Vec<(
     let newest = spans.values().map(|(_, last)| *last).max();
     let mut lines = Vec::new();
     for (identity, (first, last)) in spans {
-        let token = identity.token.map_or_else(String::new, |token| format!(" ({token})"));
+        let token = identity
+            .token
+            .map_or_else(String::new, |token| format!(" ({token})"));
         if first > fault {
             lines.push((first, format!("first answer from {}{token}", identity.node)));
         }
@@ -135,7 +200,11 @@ mod tests {
     use twinsite_model::{FloatingIpName, OperationKind, Outcome, Reason, Revision, StepResult};
 
     fn item(at: u64, event: Event) -> DrillEvent {
-        DrillEvent { revision: Revision(at), at: WallTime(at), event }
+        DrillEvent {
+            revision: Revision(at),
+            at: WallTime(at),
+            event,
+        }
     }
 
     fn ip() -> FloatingIpName {
@@ -157,7 +226,14 @@ mod tests {
     fn step(operation: u64, step: Step, from: u64, to: u64) -> [DrillEvent; 2] {
         let operation = OperationId(operation);
         [
-            item(from, Event::StepStarted { ip: ip(), operation, step }),
+            item(
+                from,
+                Event::StepStarted {
+                    ip: ip(),
+                    operation,
+                    step,
+                },
+            ),
             item(
                 to,
                 Event::StepFinished {
@@ -179,7 +255,11 @@ mod tests {
         journal.push(step(7, Step::Verify, 1_105, 0)[0].clone());
         journal.push(item(
             1_110,
-            Event::OperationEnded { ip: ip(), operation: OperationId(7), outcome: Outcome::Verified },
+            Event::OperationEnded {
+                ip: ip(),
+                operation: OperationId(7),
+                outcome: Outcome::Verified,
+            },
         ));
         journal.push(began(3_000, 9));
         journal.extend(step(9, Step::Drain, 3_000, 3_200));

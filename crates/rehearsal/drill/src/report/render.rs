@@ -14,7 +14,11 @@ impl DrillReport {
     /// Writes the report as text. Pass an `anstream` stream, so that colours are stripped if the output is not a terminal.
     pub fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let runs = self.runs.len();
-        let times = if runs == 1 { "1 run".to_owned() } else { format!("{runs} runs") };
+        let times = if runs == 1 {
+            "1 run".to_owned()
+        } else {
+            format!("{runs} runs")
+        };
         writeln!(
             out,
             "{STRONG}{}{STRONG:#}  {} ({}, {}, {times})",
@@ -44,7 +48,9 @@ impl DrillReport {
             }
         }
         for limit in &self.limits {
-            let median = limit.median_ms.map_or_else(|| "no measurement".to_owned(), |ms| format!("{ms} ms"));
+            let median = limit
+                .median_ms
+                .map_or_else(|| "no measurement".to_owned(), |ms| format!("{ms} ms"));
             let (style, mark) = match (limit.holds(), self.verdict.unjudged()) {
                 (true, _) => (GOOD, "held"),
                 (false, Some(_)) => (DIM, "not judged"),
@@ -80,17 +86,26 @@ impl DrillReport {
         write!(out, "{style}{}{style:#}", self.verdict.as_str())?;
         match self.verdict {
             DrillVerdict::Disturbed => {
-                writeln!(out, ": this machine stalled; run the drill again when the machine is idle")?;
+                writeln!(
+                    out,
+                    ": this machine stalled; run the drill again when the machine is idle"
+                )?;
             }
             _ => writeln!(out)?,
         }
-        self.broken.iter().try_for_each(|line| writeln!(out, "  {BAD}{line}{BAD:#}"))
+        self.broken
+            .iter()
+            .try_for_each(|line| writeln!(out, "  {BAD}{line}{BAD:#}"))
     }
 }
 
 fn write_timeline(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
     for entry in &run.timeline {
-        let style = if entry.source == "drill" { STRONG } else { Style::new() };
+        let style = if entry.source == "drill" {
+            STRONG
+        } else {
+            Style::new()
+        };
         writeln!(
             out,
             "  {:>+7} ms  {DIM}{:<8}{DIM:#} {style}{}{style:#}",
@@ -111,8 +126,15 @@ fn write_phases(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
         ("announce", phases.announce),
         ("verify", phases.verify),
     ];
-    let known: Vec<_> = named.iter().filter_map(|(name, ms)| Some(format!("{name} {} ms", (*ms)?))).collect();
-    let phases = if known.is_empty() { "no move".to_owned() } else { known.join(", ") };
+    let known: Vec<_> = named
+        .iter()
+        .filter_map(|(name, ms)| Some(format!("{name} {} ms", (*ms)?)))
+        .collect();
+    let phases = if known.is_empty() {
+        "no move".to_owned()
+    } else {
+        known.join(", ")
+    };
     writeln!(out, "  phases: {phases}")
 }
 
@@ -129,7 +151,10 @@ fn write_numbers(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
         )?;
     }
     if let Some(stalled) = run.machine_stalled_ms.filter(|ms| *ms > 0) {
-        writeln!(out, "  machine: stalled for up to {stalled} ms per half second")?;
+        writeln!(
+            out,
+            "  machine: stalled for up to {stalled} ms per half second"
+        )?;
     }
     for (reason, count) in &run.requests.failures {
         writeln!(out, "    {count} requests: {reason}")?;
@@ -138,10 +163,15 @@ fn write_numbers(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn summary(run: &RunReport) -> String {
-    let people =
-        |count: u64, what: &str| if count == 0 { String::new() } else { format!("; {count} {what}") };
-    let logins =
-        people(run.logins_lost, "had to log in again") + &people(run.participants_lost, "cannot come back");
+    let people = |count: u64, what: &str| {
+        if count == 0 {
+            String::new()
+        } else {
+            format!("; {count} {what}")
+        }
+    };
+    let logins = people(run.logins_lost, "had to log in again")
+        + &people(run.participants_lost, "cannot come back");
     let ms = |gap: Option<u64>| gap.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     format!(
         "gap http {}, websocket {}; requests {} ok, {} retried, {} failed; attempts {} refused, {} broken; tunnels {} lost, {} back, longest {} ms{logins}",

@@ -57,23 +57,39 @@ pub struct NodeSpans {
 pub fn of_clients(seen: &Recording, observed: Period, since: impl Fn(Instant) -> i64) -> Spans {
     let Period { from, to } = observed;
     let gaps = [
-        ("new connections", gap::http(&seen.answers, Kind::NewConnection, from, to)),
-        ("keep-alive", gap::http(&seen.answers, Kind::KeepAlive, from, to)),
+        (
+            "new connections",
+            gap::http(&seen.answers, Kind::NewConnection, from, to),
+        ),
+        (
+            "keep-alive",
+            gap::http(&seen.answers, Kind::KeepAlive, from, to),
+        ),
         ("WebSocket", gap::websocket(&seen.answers, from, to)),
     ];
     let gap = |(clients, gap): (&'static str, Option<Period>)| {
         let Period { from, to } = gap?;
-        Some(GapSpan { clients: clients.into(), from_ms: since(from), to_ms: since(to) })
+        Some(GapSpan {
+            clients: clients.into(),
+            from_ms: since(from),
+            to_ms: since(to),
+        })
     };
     let node = |(node, periods): (twinsite_model::NodeName, Vec<Period>)| NodeSpans {
         node: node.to_string(),
-        answered: periods.into_iter().map(|period| (since(period.from), since(period.to))).collect(),
+        answered: periods
+            .into_iter()
+            .map(|period| (since(period.from), since(period.to)))
+            .collect(),
     };
     Spans {
         observed_ms: since(to),
         phases: Vec::new(),
         gaps: gaps.into_iter().filter_map(gap).collect(),
-        nodes: answered::by_node(&seen.answers, to).into_iter().map(node).collect(),
+        nodes: answered::by_node(&seen.answers, to)
+            .into_iter()
+            .map(node)
+            .collect(),
     }
 }
 
@@ -88,27 +104,58 @@ mod tests {
         let fault = Instant::now() + Duration::from_secs(1);
         let at = |ms: i64| {
             let away = Duration::from_millis(ms.unsigned_abs());
-            if ms < 0 { fault.checked_sub(away).unwrap() } else { fault + away }
+            if ms < 0 {
+                fault.checked_sub(away).unwrap()
+            } else {
+                fault + away
+            }
         };
         let answer = |node: &str, ms| ResponseRecord {
             kind: Kind::NewConnection,
             sent: None,
             received: at(ms),
-            identity: Some(ResponderIdentity { node: node.parse().unwrap(), token: None }),
+            identity: Some(ResponderIdentity {
+                node: node.parse().unwrap(),
+                token: None,
+            }),
             floating: true,
         };
-        let answers =
-            vec![answer("gra-1", -20), answer("gra-1", 5), answer("sbg-1", 300), answer("sbg-1", 380)];
-        let seen = Recording { answers, ..Recording::default() };
+        let answers = vec![
+            answer("gra-1", -20),
+            answer("gra-1", 5),
+            answer("sbg-1", 300),
+            answer("sbg-1", 380),
+        ];
+        let seen = Recording {
+            answers,
+            ..Recording::default()
+        };
         let since = |moment: Instant| match moment.checked_duration_since(fault) {
             Some(after) => i64::try_from(after.as_millis()).unwrap(),
             None => -i64::try_from(fault.duration_since(moment).as_millis()).unwrap(),
         };
-        let spans = of_clients(&seen, Period { from: fault, to: at(400) }, since);
-        let node = |node: &str, from, to| NodeSpans { node: node.to_owned(), answered: vec![(from, to)] };
-        let gap = GapSpan { clients: "new connections".into(), from_ms: 5, to_ms: 300 };
+        let spans = of_clients(
+            &seen,
+            Period {
+                from: fault,
+                to: at(400),
+            },
+            since,
+        );
+        let node = |node: &str, from, to| NodeSpans {
+            node: node.to_owned(),
+            answered: vec![(from, to)],
+        };
+        let gap = GapSpan {
+            clients: "new connections".into(),
+            from_ms: 5,
+            to_ms: 300,
+        };
         assert_eq!(spans.gaps, [gap]);
-        assert_eq!(spans.nodes, [node("gra-1", -20, 5), node("sbg-1", 300, 380)]);
+        assert_eq!(
+            spans.nodes,
+            [node("gra-1", -20, 5), node("sbg-1", 300, 380)]
+        );
         assert_eq!(spans.observed_ms, 400);
     }
 }

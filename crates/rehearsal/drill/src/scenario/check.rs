@@ -39,21 +39,43 @@ impl fmt::Display for ScenarioError {
 
 impl ScenarioError {
     /// Creates the error for a key, at a byte offset of the scenario's text.
-    pub(crate) fn at(file: &str, text: &str, offset: Option<usize>, key: &str, message: String) -> Self {
+    pub(crate) fn at(
+        file: &str,
+        text: &str,
+        offset: Option<usize>,
+        key: &str,
+        message: String,
+    ) -> Self {
         let position = offset.map(|offset| TextPosition::at(text, offset));
         Self {
             file: file.to_owned(),
-            diagnostic: Diagnostic { position, key: Some(key.to_owned()), message },
+            diagnostic: Diagnostic {
+                position,
+                key: Some(key.to_owned()),
+                message,
+            },
         }
     }
 }
 
 pub(super) fn parse(file: &str, text: &str) -> Result<Scenario, Vec<ScenarioError>> {
-    let scenario: Scenario =
-        parse_toml(text).map_err(|diagnostic| vec![ScenarioError { file: file.to_owned(), diagnostic }])?;
-    let mut findings = Findings { file, text, errors: Vec::new() };
+    let scenario: Scenario = parse_toml(text).map_err(|diagnostic| {
+        vec![ScenarioError {
+            file: file.to_owned(),
+            diagnostic,
+        }]
+    })?;
+    let mut findings = Findings {
+        file,
+        text,
+        errors: Vec::new(),
+    };
     findings.check_scenario(&scenario);
-    if findings.errors.is_empty() { Ok(scenario) } else { Err(findings.errors) }
+    if findings.errors.is_empty() {
+        Ok(scenario)
+    } else {
+        Err(findings.errors)
+    }
 }
 
 /// The kinds of target that earlier steps have hit.
@@ -88,9 +110,13 @@ impl Findings<'_> {
             Some((start, line))
         });
         let is_key = |line: &str| {
-            line.trim_start().strip_prefix(key).is_some_and(|rest| rest.trim_start().starts_with('='))
+            line.trim_start()
+                .strip_prefix(key)
+                .is_some_and(|rest| rest.trim_start().starts_with('='))
         };
-        at.into_iter().find(|(_, line)| is_key(line)).map(|(start, line)| start..start + line.len())
+        at.into_iter()
+            .find(|(_, line)| is_key(line))
+            .map(|(start, line)| start..start + line.len())
     }
 
     fn check_scenario(&mut self, scenario: &Scenario) {
@@ -104,9 +130,15 @@ impl Findings<'_> {
         let name = scenario.name.get_ref();
         let well_formed = !name.is_empty()
             && name.len() <= 64
-            && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
+            && name
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
         if !well_formed {
-            self.add(Some(scenario.name.span()), "name", "use 1 to 64 characters from a-z, 0-9 and `-`");
+            self.add(
+                Some(scenario.name.span()),
+                "name",
+                "use 1 to 64 characters from a-z, 0-9 and `-`",
+            );
         }
         self.check_numbers(scenario);
         self.check_steps(scenario);
@@ -138,14 +170,25 @@ impl Findings<'_> {
         let (limits, in_lab) = (&scenario.limits, &scenario.limits_in_lab);
         for (key, limit) in [
             ("logins_lost", limits.logins_lost.or(in_lab.logins_lost)),
-            ("participants_lost", limits.participants_lost.or(in_lab.participants_lost)),
+            (
+                "participants_lost",
+                limits.participants_lost.or(in_lab.participants_lost),
+            ),
         ] {
             if limit.is_some() && !load.logins {
-                self.add(self.find(key), key, "participants do not log in; set load.logins = true");
+                self.add(
+                    self.find(key),
+                    key,
+                    "participants do not log in; set load.logins = true",
+                );
             }
         }
         if load.participants > 0 && load.rooms == 0 {
-            self.add(self.find("rooms"), "rooms", "0: participants need at least one room");
+            self.add(
+                self.find("rooms"),
+                "rooms",
+                "0: participants need at least one room",
+            );
         }
         for (key, value, min) in [
             ("http_pause", load.http_pause.0, 1),
@@ -158,7 +201,9 @@ impl Findings<'_> {
                 self.add(self.find(key), key, format!("use {min}ms to 1h"));
             }
         }
-        if scenario.topology.family == Family::Ipv6 && scenario.guards.network != NetworkRequirement::Lab {
+        if scenario.topology.family == Family::Ipv6
+            && scenario.guards.network != NetworkRequirement::Lab
+        {
             let problem = "loopback addresses are IPv4 only; set guards.network = \"lab\"";
             self.add(self.find("family"), "family", problem);
         }
@@ -167,12 +212,15 @@ impl Findings<'_> {
                 (NetworkRequirement::Any, _) => {
                     Some("packets are routed in a lab only; set guards.network = \"lab\"")
                 }
-                (_, Family::Ipv6) => Some("the provider routes only IPv4 addresses; remove topology.family"),
+                (_, Family::Ipv6) => {
+                    Some("the provider routes only IPv4 addresses; remove topology.family")
+                }
                 _ => None,
             };
             if let Some(problem) = problem {
                 self.add(
-                    self.find("[topology.provider]").or_else(|| self.find("provider")),
+                    self.find("[topology.provider]")
+                        .or_else(|| self.find("provider")),
                     "provider",
                     problem,
                 );
@@ -185,7 +233,11 @@ impl Findings<'_> {
                         .to_owned(),
                 )
             } else if !DISK_MIB.contains(&mib) {
-                Some(format!("{mib}: use {} to {}", DISK_MIB.start(), DISK_MIB.end()))
+                Some(format!(
+                    "{mib}: use {} to {}",
+                    DISK_MIB.start(),
+                    DISK_MIB.end()
+                ))
             } else {
                 None
             };
@@ -195,12 +247,22 @@ impl Findings<'_> {
         }
         let (limits, in_lab) = (&scenario.limits, &scenario.limits_in_lab);
         let websocket = [
-            ("websocket_gap", limits.websocket_gap.is_some() || in_lab.websocket_gap.is_some()),
-            ("tunnels_back", limits.tunnels_back.is_some() || in_lab.tunnels_back.is_some()),
+            (
+                "websocket_gap",
+                limits.websocket_gap.is_some() || in_lab.websocket_gap.is_some(),
+            ),
+            (
+                "tunnels_back",
+                limits.tunnels_back.is_some() || in_lab.tunnels_back.is_some(),
+            ),
         ];
         for (key, limited) in websocket {
             if limited && load.participants == 0 {
-                self.add(self.find(key), key, "there are no participants; set load.participants");
+                self.add(
+                    self.find(key),
+                    key,
+                    "there are no participants; set load.participants",
+                );
             }
         }
     }
@@ -257,7 +319,10 @@ impl Findings<'_> {
             | Action::EndCertificate(_)
                 if needs_lab =>
             {
-                problem(".do", "nodes have hosts of their own in a lab only; set guards.network = \"lab\"");
+                problem(
+                    ".do",
+                    "nodes have hosts of their own in a lab only; set guards.network = \"lab\"",
+                );
             }
             Action::NetworkFault(fault)
                 if fault.kind == NetworkFault::NoUpstreams && scenario.topology.managed_redis =>
@@ -268,27 +333,42 @@ impl Findings<'_> {
                 );
             }
             Action::Wait(wait) if wait.until == Condition::AlarmSent && needs_lab => {
-                problem(".do.wait.until", "only a lab receives notifications; set guards.network = \"lab\"");
+                problem(
+                    ".do.wait.until",
+                    "only a lab receives notifications; set guards.network = \"lab\"",
+                );
             }
             Action::EndCertificate(_) if !scenario.topology.https => {
-                problem(".do", "there is no certificate for clients; set topology.https = true");
+                problem(
+                    ".do",
+                    "there is no certificate for clients; set topology.https = true",
+                );
             }
-            Action::Apply(SpecChange { interface: Some(_), .. }) if needs_lab => {
+            Action::Apply(SpecChange {
+                interface: Some(_), ..
+            }) if needs_lab => {
                 problem(
                     ".do.apply.interface",
                     "there are interfaces in a lab only; set guards.network = \"lab\"",
                 );
             }
             Action::FillDisk(_) | Action::FreeDisk(_) if scenario.topology.disk_mib.is_none() => {
-                problem(".do", "nodes share this machine's disk; set topology.disk_mib, as in 32");
+                problem(
+                    ".do",
+                    "nodes share this machine's disk; set topology.disk_mib, as in 32",
+                );
             }
             Action::Provider(_) | Action::HealProvider if scenario.topology.provider.is_none() => {
-                let problem_of_plan =
-                    "no provider routes the address; set topology.provider, as in { api = \"ovh\" }";
+                let problem_of_plan = "no provider routes the address; set topology.provider, as in { api = \"ovh\" }";
                 problem(".do.provider", problem_of_plan);
             }
-            Action::Wait(wait) if wait.until.is_about_redis() && !scenario.topology.managed_redis => {
-                problem(".do.wait.until", "this cluster manages no Redis; set topology.managed_redis = true");
+            Action::Wait(wait)
+                if wait.until.is_about_redis() && !scenario.topology.managed_redis =>
+            {
+                problem(
+                    ".do.wait.until",
+                    "this cluster manages no Redis; set topology.managed_redis = true",
+                );
             }
             Action::Lead(leadership) if !names_leaders(&leadership.to) => {
                 problem(
@@ -325,15 +405,27 @@ impl Findings<'_> {
             self.add(Some(span.clone()), &format!("{key}.times"), problem);
         }
         if longest(&repeat.every) > PAUSE_MAX {
-            self.add(Some(span.clone()), &format!("{key}.every"), "use at most 1h");
+            self.add(
+                Some(span.clone()),
+                &format!("{key}.every"),
+                "use at most 1h",
+            );
         }
         if repeat.steps.is_empty() {
-            self.add(Some(span.clone()), &format!("{key}.steps"), "missing; write at least one");
+            self.add(
+                Some(span.clone()),
+                &format!("{key}.steps"),
+                "missing; write at least one",
+            );
         }
         for (number, step) in repeat.steps.iter().enumerate() {
             let key = format!("{key}.steps {}", number + 1);
             if let Action::Repeat(_) = step.action {
-                self.add(Some(span.clone()), &key, "a repeat step cannot be nested; write the steps out");
+                self.add(
+                    Some(span.clone()),
+                    &key,
+                    "a repeat step cannot be nested; write the steps out",
+                );
             } else {
                 self.check_step(scenario, span, &key, step, hit);
             }
@@ -341,7 +433,13 @@ impl Findings<'_> {
     }
 
     /// Checks that a step names a target, and that `victims` is not empty.
-    fn check_targets(&mut self, span: &Range<usize>, key: &str, action: &Action, hit: &mut VictimKinds) {
+    fn check_targets(
+        &mut self,
+        span: &Range<usize>,
+        key: &str,
+        action: &Action,
+        hit: &mut VictimKinds,
+    ) {
         let (nodes, instances) = targets(action);
         let key = format!("{key}.do");
         if let Action::Kill(processes)
@@ -351,15 +449,26 @@ impl Findings<'_> {
         | Action::Start(processes) = action
             && *processes == Processes::default()
         {
-            self.add(Some(span.clone()), &key, "selects no process; write nodes, guardians or instances");
+            self.add(
+                Some(span.clone()),
+                &key,
+                "selects no process; write nodes, guardians or instances",
+            );
         }
         if nodes.contains(&&NodeTarget::Victims) && !hit.nodes {
             self.add(Some(span.clone()), &key, "no earlier step has hit a node");
         }
         if instances == Some(&InstanceTarget::Victims) && !hit.instances {
-            self.add(Some(span.clone()), &key, "no earlier step has hit an instance");
+            self.add(
+                Some(span.clone()),
+                &key,
+                "no earlier step has hit an instance",
+            );
         }
-        if !matches!(action, Action::Thaw(_) | Action::Start(_) | Action::FreeDisk(_) | Action::OpenPort(_)) {
+        if !matches!(
+            action,
+            Action::Thaw(_) | Action::Start(_) | Action::FreeDisk(_) | Action::OpenPort(_)
+        ) {
             hit.nodes |= !nodes.is_empty();
             hit.instances |= instances.is_some();
         }
@@ -375,7 +484,10 @@ fn targets(action: &Action) -> (Vec<&NodeTarget>, Option<&InstanceTarget>) {
         | Action::Stop(processes)
         | Action::Start(processes) => {
             let nodes = [&processes.nodes, &processes.guardians];
-            (nodes.into_iter().flatten().collect(), processes.instances.as_ref())
+            (
+                nodes.into_iter().flatten().collect(),
+                processes.instances.as_ref(),
+            )
         }
         Action::CutHost(Hosts { nodes })
         | Action::NetworkFault(NetworkFaultStep { nodes, .. })

@@ -59,12 +59,20 @@ pub struct LimitError(String);
 impl Limit {
     /// Returns a limit that does not depend on the timings.
     pub fn fixed(duration: Duration) -> Self {
-        Self { terms: vec![Term { times: 1, what: Operand::Fixed(duration) }] }
+        Self {
+            terms: vec![Term {
+                times: 1,
+                what: Operand::Fixed(duration),
+            }],
+        }
     }
 
     /// The duration in a cluster with these timings.
     pub fn in_timing(&self, timing: &Timing) -> Duration {
-        self.terms.iter().map(|term| term.what.in_timing(timing).saturating_mul(term.times)).sum()
+        self.terms
+            .iter()
+            .map(|term| term.what.in_timing(timing).saturating_mul(term.times))
+            .sum()
     }
 }
 
@@ -88,8 +96,13 @@ impl FromStr for Limit {
 
     fn from_str(text: &str) -> Result<Self, LimitError> {
         let bad = || LimitError(text.chars().take(80).collect());
-        let terms: Option<Vec<_>> = text.split('+').map(|term| parse_term(term.trim())).collect();
-        let terms = terms.filter(|terms| terms.len() <= TERMS_MAX).ok_or_else(bad)?;
+        let terms: Option<Vec<_>> = text
+            .split('+')
+            .map(|term| parse_term(term.trim()))
+            .collect();
+        let terms = terms
+            .filter(|terms| terms.len() <= TERMS_MAX)
+            .ok_or_else(bad)?;
         Ok(Self { terms })
     }
 }
@@ -99,7 +112,10 @@ fn parse_term(text: &str) -> Option<Term> {
         Some((times, what)) => (times.trim().parse().ok()?, what.trim()),
         None => (1, text),
     };
-    let named = NAMES.iter().find(|(name, _)| *name == what).map(|(_, name)| Operand::Named(*name));
+    let named = NAMES
+        .iter()
+        .find(|(name, _)| *name == what)
+        .map(|(_, name)| Operand::Named(*name));
     let what = named.or_else(|| humantime::parse_duration(what).ok().map(Operand::Fixed))?;
     Some(Term { times, what })
 }
@@ -127,7 +143,9 @@ impl fmt::Display for Limit {
 
 impl<'de> Deserialize<'de> for Limit {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(de::Error::custom)
     }
 }
 
@@ -140,15 +158,35 @@ mod tests {
     fn limits_follow_the_profile() {
         let limit: Limit = "election_max + lease + 400ms".parse().unwrap();
         let ms = Duration::from_millis;
-        assert_eq!(limit.in_timing(&Timing::of(Profile::Lan)), ms(120 + 300 + 400));
-        assert_eq!(limit.in_timing(&Timing::of(Profile::Wan)), ms(800 + 3_000 + 400));
+        assert_eq!(
+            limit.in_timing(&Timing::of(Profile::Lan)),
+            ms(120 + 300 + 400)
+        );
+        assert_eq!(
+            limit.in_timing(&Timing::of(Profile::Wan)),
+            ms(800 + 3_000 + 400)
+        );
         assert_eq!(limit.to_string(), "election_max + lease + 400ms");
-        assert_eq!("2*renew".parse::<Limit>().unwrap().in_timing(&Timing::of(Profile::Lan)), ms(50));
+        assert_eq!(
+            "2*renew"
+                .parse::<Limit>()
+                .unwrap()
+                .in_timing(&Timing::of(Profile::Lan)),
+            ms(50)
+        );
     }
 
     #[test]
     fn invalid_limits_are_rejected_with_a_remedy() {
-        for bad in ["", "lease +", "x", "1", "lease - 1ms", "-1*lease", &"1ms+".repeat(9)] {
+        for bad in [
+            "",
+            "lease +",
+            "x",
+            "1",
+            "lease - 1ms",
+            "-1*lease",
+            &"1ms+".repeat(9),
+        ] {
             let error = bad.parse::<Limit>().unwrap_err().to_string();
             assert!(error.contains("lease + 200ms"), "{error}");
         }

@@ -7,7 +7,17 @@ use strum::IntoStaticStr;
 
 /// A fault at one place of a host's network. All other paths of the host keep working.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr, strum::Display,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    IntoStaticStr,
+    strum::Display,
 )]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 #[serde(rename_all = "kebab-case")]
@@ -55,12 +65,18 @@ impl NetworkFault {
 
     /// Whether a host with this fault cannot serve clients.
     pub const fn stops_service(self) -> bool {
-        !matches!(self, Self::PeerBlackHole | Self::LightLoss | Self::SilentResolver)
+        !matches!(
+            self,
+            Self::PeerBlackHole | Self::LightLoss | Self::SilentResolver
+        )
     }
 
     /// Whether a host with this fault reaches no address beyond the router.
     pub const fn cuts_uplink(self) -> bool {
-        matches!(self, Self::NoCarrier | Self::NoDefaultRoute | Self::DeadUplink | Self::GatewayDrops)
+        matches!(
+            self,
+            Self::NoCarrier | Self::NoDefaultRoute | Self::DeadUplink | Self::GatewayDrops
+        )
     }
 
     /// Whether only an observer beyond the router can detect the fault.
@@ -87,7 +103,11 @@ impl TryFrom<u8> for LossPercent {
     type Error = PercentRangeError;
 
     fn try_from(percent: u8) -> Result<Self, PercentRangeError> {
-        if percent <= 100 { Ok(Self(percent)) } else { Err(PercentRangeError(percent)) }
+        if percent <= 100 {
+            Ok(Self(percent))
+        } else {
+            Err(PercentRangeError(percent))
+        }
     }
 }
 

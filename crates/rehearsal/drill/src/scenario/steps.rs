@@ -235,11 +235,16 @@ impl SpecChange {
 
     /// The specification with these changes.
     pub fn applied_to(&self, spec: &ClusterSpec) -> ClusterSpec {
-        let mut spec = ClusterSpec { policy: self.policy.applied_to(&spec.policy), ..spec.clone() };
+        let mut spec = ClusterSpec {
+            policy: self.policy.applied_to(&spec.policy),
+            ..spec.clone()
+        };
         if self.withdraw {
             spec.floating_ips.clear();
             // A site that may own no address has none to announce.
-            spec.sites.iter_mut().for_each(|site| site.announce = AnnounceMode::Site);
+            spec.sites
+                .iter_mut()
+                .for_each(|site| site.announce = AnnounceMode::Site);
         }
         for ip in &mut spec.floating_ips {
             ip.interface = self.interface.clone().or(ip.interface.take());
@@ -269,7 +274,9 @@ impl PolicyChange {
     pub fn applied_to(&self, policy: &PolicySpec) -> PolicySpec {
         PolicySpec {
             observe_only: self.observe_only.unwrap_or(policy.observe_only),
-            healthy_upstreams_min: self.healthy_upstreams_min.unwrap_or(policy.healthy_upstreams_min),
+            healthy_upstreams_min: self
+                .healthy_upstreams_min
+                .unwrap_or(policy.healthy_upstreams_min),
             failovers_max: self.failovers_max.unwrap_or(policy.failovers_max),
             failover_window: self.failover_window.unwrap_or(policy.failover_window),
             drain_timeout: self.drain_timeout.unwrap_or(policy.drain_timeout),

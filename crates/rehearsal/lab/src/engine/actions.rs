@@ -134,7 +134,9 @@ impl<'a> Run<'a> {
             Action::Upstream(upstream) => self.upstream(upstream)?,
             Action::Provider(provider_fault) => {
                 self.record_action(format!("provider fault: {provider_fault}"));
-                self.provider()?.inject(provider_fault).map_err(|error| StepError(error.to_string()))?;
+                self.provider()?
+                    .inject(provider_fault)
+                    .map_err(|error| StepError(error.to_string()))?;
             }
             Action::HealProvider => {
                 self.record_action("provider faults cleared".to_owned());
@@ -211,13 +213,17 @@ impl<'a> Run<'a> {
                 }
             }
             // The scenario's validation has already rejected this.
-            Action::Repeat(_) => return Err(StepError("a repeat step cannot be nested".to_owned())),
+            Action::Repeat(_) => {
+                return Err(StepError("a repeat step cannot be nested".to_owned()));
+            }
         }
         Ok(())
     }
 
     fn provider(&self) -> Result<&LabProvider, StepError> {
-        self.backend.provider().ok_or_else(|| StepError("no provider routes the floating address".to_owned()))
+        self.backend
+            .provider()
+            .ok_or_else(|| StepError("no provider routes the floating address".to_owned()))
     }
 
     /// Checks that a move was started or refused, as the scenario expects.
@@ -227,9 +233,9 @@ impl<'a> Run<'a> {
         begun: Result<(), ClusterApiError>,
     ) -> Result<(), StepError> {
         match begun {
-            Ok(()) if destination.refused => {
-                Err(StepError("the move was accepted, but a refusal was expected".to_owned()))
-            }
+            Ok(()) if destination.refused => Err(StepError(
+                "the move was accepted, but a refusal was expected".to_owned(),
+            )),
             Err(error) if destination.refused && (error.forbidden || error.no_candidate) => {
                 self.record_action(format!("refused: {error}"));
                 Ok(())
@@ -243,7 +249,11 @@ impl<'a> Run<'a> {
         let leader = self.status().await.and_then(|status| status.leader);
         let others = self.roles.nodes(to);
         let votes = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.votes());
-        let next = others.iter().filter(votes).find(|name| Some(*name) != leader.as_ref()).cloned();
+        let next = others
+            .iter()
+            .filter(votes)
+            .find(|name| Some(*name) != leader.as_ref())
+            .cloned();
         let Some(next) = next else {
             self.record_action(format!("{to} already leads"));
             return Ok(());
@@ -251,9 +261,17 @@ impl<'a> Run<'a> {
         self.record_action(format!("leadership to {next}"));
         self.call_with_retry(|api| api.lead(&next)).await?;
         let deadline = Instant::now() + ASK_TIMEOUT;
-        while self.status().await.and_then(|status| status.leader).as_ref() != Some(&next) {
+        while self
+            .status()
+            .await
+            .and_then(|status| status.leader)
+            .as_ref()
+            != Some(&next)
+        {
             if Instant::now() >= deadline {
-                return Err(StepError(format!("{next} does not lead after {ASK_TIMEOUT:?}")));
+                return Err(StepError(format!(
+                    "{next} does not lead after {ASK_TIMEOUT:?}"
+                )));
             }
             sleep(ASK_AGAIN).await;
         }
@@ -275,8 +293,9 @@ impl<'a> Run<'a> {
     async fn roll_back(&mut self) -> Result<(), StepError> {
         self.record_action("roll back the specification".to_owned());
         let before = self.spec_of_rollback.take();
-        let before = before
-            .ok_or_else(|| StepError("cannot roll back: no specification was applied before".to_owned()))?;
+        let before = before.ok_or_else(|| {
+            StepError("cannot roll back: no specification was applied before".to_owned())
+        })?;
         self.call_with_retry(|api| api.apply(&before)).await?;
         Ok(())
     }
@@ -295,13 +314,20 @@ impl<'a> Run<'a> {
 
     fn cut(&mut self, from: &SiteName, to: &SiteName) -> Result<(), super::BackendError> {
         let shape = self.backend.link(from, to);
-        self.backend.set_link(from, to, LinkShape { cut: true, ..shape })
+        self.backend
+            .set_link(from, to, LinkShape { cut: true, ..shape })
     }
 
     fn isolate(&mut self, site: &SiteTarget) -> Result<(), StepError> {
         let site = self.roles.site(site);
         self.record_action(format!("cut: {site} from all other sites"));
-        let others: Vec<_> = self.layout.sites.iter().filter(|other| **other != site).cloned().collect();
+        let others: Vec<_> = self
+            .layout
+            .sites
+            .iter()
+            .filter(|other| **other != site)
+            .cloned()
+            .collect();
         for other in others {
             self.cut(&site, &other)?;
             self.cut(&other, &site)?;
@@ -313,17 +339,34 @@ impl<'a> Run<'a> {
     /// survivor the cluster.
     async fn recover(&mut self, recover: &RecoveryStep) -> Result<(), StepError> {
         let candidates = self.roles.nodes(&recover.on);
-        let may_own = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.may_own());
+        let may_own = |name: &&NodeName| {
+            self.layout
+                .node(name)
+                .is_some_and(|node| node.kind.may_own())
+        };
         let survivor = candidates.iter().find(may_own).cloned();
-        let survivor = survivor
-            .ok_or_else(|| StepError(format!("{}: none of these nodes may own the address", recover.on)))?;
+        let survivor = survivor.ok_or_else(|| {
+            StepError(format!(
+                "{}: none of these nodes may own the address",
+                recover.on
+            ))
+        })?;
         for node in candidates {
             self.backend.terminate(&ProcessName::Node(node)).await?;
         }
-        let voters = self.layout.nodes.iter().filter(|node| node.kind != NodeKind::Edge);
-        let lost: Vec<_> = voters.map(|node| node.name.clone()).filter(|name| *name != survivor).collect();
+        let voters = self
+            .layout
+            .nodes
+            .iter()
+            .filter(|node| node.kind != NodeKind::Edge);
+        let lost: Vec<_> = voters
+            .map(|node| node.name.clone())
+            .filter(|name| *name != survivor)
+            .collect();
         self.record_action(format!("forced recovery on {survivor}"));
-        self.backend.recover(&survivor, &lost, recover.attest_power_off).await?;
+        self.backend
+            .recover(&survivor, &lost, recover.attest_power_off)
+            .await?;
         self.record_action(format!("start: {survivor}"));
         self.backend.start(&ProcessName::Node(survivor))?;
         Ok(())
@@ -333,10 +376,23 @@ impl<'a> Run<'a> {
     async fn restart_rolling(&mut self) -> Result<(), StepError> {
         let status = self.api.status().await?;
         let owner = status.owner.map(|(owner, _)| owner);
-        let mut nodes: Vec<_> = self.layout.nodes.iter().map(|node| node.name.clone()).collect();
-        nodes.sort_by_key(|node| (Some(node) == owner.as_ref(), Some(node) == status.leader.as_ref()));
+        let mut nodes: Vec<_> = self
+            .layout
+            .nodes
+            .iter()
+            .map(|node| node.name.clone())
+            .collect();
+        nodes.sort_by_key(|node| {
+            (
+                Some(node) == owner.as_ref(),
+                Some(node) == status.leader.as_ref(),
+            )
+        });
         for node in nodes {
-            let processes = [ProcessName::Node(node.clone()), ProcessName::Guardian(node.clone())];
+            let processes = [
+                ProcessName::Node(node.clone()),
+                ProcessName::Guardian(node.clone()),
+            ];
             self.record_action(format!("restart: {node}"));
             self.roles.hit(&processes);
             for process in &processes {

@@ -60,7 +60,11 @@ pub trait DrillBackend: Send {
     /// Condition of a node, with its guardian and its host.
     fn node_condition(&mut self, node: &NodeName) -> NodeCondition {
         let runs = self.runs(&ProcessName::Node(node.clone()));
-        if runs { NodeCondition::Well } else { NodeCondition::Gone }
+        if runs {
+            NodeCondition::Well
+        } else {
+            NodeCondition::Gone
+        }
     }
 
     /// Whether a meeting instance is healthy.
@@ -74,10 +78,16 @@ pub trait DrillBackend: Send {
     }
 
     /// Sends SIGKILL to all of these processes in order, and only then waits for them.
-    fn kill<'a>(&'a mut self, processes: &'a [ProcessName]) -> BoxFuture<'a, Result<(), BackendError>>;
+    fn kill<'a>(
+        &'a mut self,
+        processes: &'a [ProcessName],
+    ) -> BoxFuture<'a, Result<(), BackendError>>;
 
     /// Sends SIGTERM to a process and waits for it to exit.
-    fn terminate<'a>(&'a mut self, process: &'a ProcessName) -> BoxFuture<'a, Result<(), BackendError>>;
+    fn terminate<'a>(
+        &'a mut self,
+        process: &'a ProcessName,
+    ) -> BoxFuture<'a, Result<(), BackendError>>;
 
     /// Starts a process if it does not run.
     fn start(&mut self, process: &ProcessName) -> Result<(), BackendError>;
@@ -92,8 +102,12 @@ pub trait DrillBackend: Send {
     fn link(&self, from: &SiteName, to: &SiteName) -> wan::LinkShape;
 
     /// Sets the traffic shaping of one direction between two sites.
-    fn set_link(&mut self, from: &SiteName, to: &SiteName, shape: wan::LinkShape)
-    -> Result<(), BackendError>;
+    fn set_link(
+        &mut self,
+        from: &SiteName,
+        to: &SiteName,
+        shape: wan::LinkShape,
+    ) -> Result<(), BackendError>;
 
     /// Silently drops all traffic to and from a node's host.
     fn cut_host(&mut self, node: &NodeName) -> Result<(), BackendError>;
@@ -129,7 +143,11 @@ pub trait DrillBackend: Send {
     fn set_disk_full(&mut self, node: &NodeName, full: bool) -> Result<(), BackendError>;
 
     /// Sets how a meeting instance responds from now on.
-    fn set_answers(&mut self, instance: &UpstreamName, answers: ResponseMode) -> Result<(), BackendError>;
+    fn set_answers(
+        &mut self,
+        instance: &UpstreamName,
+        answers: ResponseMode,
+    ) -> Result<(), BackendError>;
 
     /// Repairs everything except processes: links, disks and the instances' responses.
     fn mend(&mut self) -> Result<(), BackendError>;
@@ -202,12 +220,22 @@ impl DrillBackend for Cluster {
         Self::prober(self).map_err(BackendError::new)
     }
 
-    fn kill<'a>(&'a mut self, processes: &'a [ProcessName]) -> BoxFuture<'a, Result<(), BackendError>> {
+    fn kill<'a>(
+        &'a mut self,
+        processes: &'a [ProcessName],
+    ) -> BoxFuture<'a, Result<(), BackendError>> {
         Box::pin(async move { self.kill_all(processes).await.map_err(BackendError::new) })
     }
 
-    fn terminate<'a>(&'a mut self, process: &'a ProcessName) -> BoxFuture<'a, Result<(), BackendError>> {
-        Box::pin(async move { Self::terminate(self, process).await.map_err(BackendError::new) })
+    fn terminate<'a>(
+        &'a mut self,
+        process: &'a ProcessName,
+    ) -> BoxFuture<'a, Result<(), BackendError>> {
+        Box::pin(async move {
+            Self::terminate(self, process)
+                .await
+                .map_err(BackendError::new)
+        })
     }
 
     fn start(&mut self, process: &ProcessName) -> Result<(), BackendError> {
@@ -239,7 +267,11 @@ impl DrillBackend for Cluster {
         Self::cut_host(self, node).map_err(BackendError::new)
     }
 
-    fn add_network_fault(&mut self, node: &NodeName, fault: NetworkFault) -> Result<(), BackendError> {
+    fn add_network_fault(
+        &mut self,
+        node: &NodeName,
+        fault: NetworkFault,
+    ) -> Result<(), BackendError> {
         Self::add_network_fault(self, node, fault).map_err(BackendError::new)
     }
 
@@ -271,7 +303,11 @@ impl DrillBackend for Cluster {
         Self::set_disk_full(self, node, full).map_err(BackendError::new)
     }
 
-    fn set_answers(&mut self, instance: &UpstreamName, answers: ResponseMode) -> Result<(), BackendError> {
+    fn set_answers(
+        &mut self,
+        instance: &UpstreamName,
+        answers: ResponseMode,
+    ) -> Result<(), BackendError> {
         Self::set_answers(self, instance, answers).map_err(BackendError::new)
     }
 
@@ -284,7 +320,11 @@ impl DrillBackend for Cluster {
     }
 
     fn set_redis_replica(&mut self, replica: bool) -> BoxFuture<'_, Result<(), BackendError>> {
-        Box::pin(async move { Self::set_redis_replica(self, replica).await.map_err(BackendError::new) })
+        Box::pin(async move {
+            Self::set_redis_replica(self, replica)
+                .await
+                .map_err(BackendError::new)
+        })
     }
 
     fn recover<'a>(
@@ -294,12 +334,19 @@ impl DrillBackend for Cluster {
         attest: bool,
     ) -> BoxFuture<'a, Result<(), BackendError>> {
         Box::pin(async move {
-            Self::recover(self, survivor, lost, attest).await.map(drop).map_err(BackendError::new)
+            Self::recover(self, survivor, lost, attest)
+                .await
+                .map(drop)
+                .map_err(BackendError::new)
         })
     }
 
     fn rebuild(&mut self) -> BoxFuture<'_, Result<(), BackendError>> {
-        Box::pin(async move { Self::rebuild(self, &mut |_| ()).await.map_err(BackendError::new) })
+        Box::pin(async move {
+            Self::rebuild(self, &mut |_| ())
+                .await
+                .map_err(BackendError::new)
+        })
     }
 
     fn tend(&mut self) -> Result<Vec<ExitedProcess>, BackendError> {
@@ -315,6 +362,10 @@ impl DrillBackend for Cluster {
     }
 
     fn wait_healthy(&mut self, timeout: Duration) -> BoxFuture<'_, Result<(), BackendError>> {
-        Box::pin(async move { Self::wait_healthy(self, timeout).await.map_err(BackendError::new) })
+        Box::pin(async move {
+            Self::wait_healthy(self, timeout)
+                .await
+                .map_err(BackendError::new)
+        })
     }
 }

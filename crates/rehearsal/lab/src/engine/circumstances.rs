@@ -20,9 +20,14 @@ impl Circumstances {
             (self.observe_only, Excuse::ObserveOnly),
             (self.provider_fails, Excuse::Provider),
             // Last, because it excuses least.
-            (self.paused_until.is_some_and(|until| now < until), Excuse::Paused),
+            (
+                self.paused_until.is_some_and(|until| now < until),
+                Excuse::Paused,
+            ),
         ];
-        excuses.into_iter().find_map(|(is_so, excuse)| is_so.then_some(excuse))
+        excuses
+            .into_iter()
+            .find_map(|(is_so, excuse)| is_so.then_some(excuse))
     }
 
     /// Records a step's effect. Returns whether the step restarts the allowed time, because an operator moves
@@ -58,9 +63,15 @@ impl Run<'_> {
     pub(super) fn record_conditions(&mut self) {
         let now = Instant::now();
         let excuse = self.circumstances.excuse(now);
-        let mut conditions = Conditions { excuse, ..conditions(self.backend, self.timing.round_trip_max()) };
+        let mut conditions = Conditions {
+            excuse,
+            ..conditions(self.backend, self.timing.round_trip_max())
+        };
         if self.circumstances.nobody_can {
-            let well = conditions.nodes.values_mut().filter(|condition| **condition == NodeCondition::Well);
+            let well = conditions
+                .nodes
+                .values_mut()
+                .filter(|condition| **condition == NodeCondition::Well);
             well.for_each(|condition| *condition = NodeCondition::Unfit);
         }
         self.circumstances.history.note(now, conditions);
@@ -76,7 +87,10 @@ impl Run<'_> {
 
     /// Records that an operator has moved the address or changed the specification.
     pub(super) fn record_operator_action(&mut self) {
-        let conditions = Conditions { excuse: Some(Excuse::Person), ..Conditions::default() };
+        let conditions = Conditions {
+            excuse: Some(Excuse::Person),
+            ..Conditions::default()
+        };
         self.circumstances.history.note(Instant::now(), conditions);
     }
 
@@ -84,7 +98,11 @@ impl Run<'_> {
     pub(super) fn forget_excuses(&mut self) {
         let history = std::mem::take(&mut self.circumstances.history);
         let recovered = self.circumstances.recovered;
-        self.circumstances = Circumstances { history, recovered, ..Circumstances::default() };
+        self.circumstances = Circumstances {
+            history,
+            recovered,
+            ..Circumstances::default()
+        };
         self.record_operator_action();
         self.record_conditions();
     }
@@ -92,19 +110,31 @@ impl Run<'_> {
     /// The worst failure of clients that an operator could not have known of.
     pub(super) fn unreported(&self) -> Option<UnreportedFailure> {
         let has_quorum = |period| self.circumstances.history.has_quorum(period, &self.layout);
-        unreported(&failing_periods(&self.recorder.downloads()), &self.operator_views.samples, has_quorum)
+        unreported(
+            &failing_periods(&self.recorder.downloads()),
+            &self.operator_views.samples,
+            has_quorum,
+        )
     }
 
     /// The worst period in which no client was served although a node could have served.
     pub(super) fn unserved(&self, observed: Period) -> Option<LivenessViolation> {
         let provider = self.backend.provider();
-        let delay = |period| provider.map_or(Duration::ZERO, |provider| provider.delayed_in(period));
+        let delay =
+            |period| provider.map_or(Duration::ZERO, |provider| provider.delayed_in(period));
         let answers = self.recorder.recording().answers;
         let bounds = Bounds::of(&self.timing);
-        let (history, failing) = (&self.circumstances.history, failing_periods(&self.recorder.downloads()));
+        let (history, failing) = (
+            &self.circumstances.history,
+            failing_periods(&self.recorder.downloads()),
+        );
         let total = unserved(&answers, observed, history, &self.layout, &bounds, delay);
-        let partial = unserved_after_fault(&failing, &answers, history, &self.layout, &bounds, delay);
-        total.into_iter().chain(partial).max_by_key(LivenessViolation::excess)
+        let partial =
+            unserved_after_fault(&failing, &answers, history, &self.layout, &bounds, delay);
+        total
+            .into_iter()
+            .chain(partial)
+            .max_by_key(LivenessViolation::excess)
     }
 }
 
@@ -113,15 +143,27 @@ fn conditions(backend: &mut dyn DrillBackend, round_trip_max: Duration) -> Condi
     let layout = backend.layout().clone();
     let mut found = Conditions::default();
     for node in &layout.nodes {
-        found.nodes.insert(node.name.clone(), backend.node_condition(&node.name));
         found
-            .faults
-            .extend(backend.network_faults(&node.name).into_iter().map(|fault| (node.name.clone(), fault)));
+            .nodes
+            .insert(node.name.clone(), backend.node_condition(&node.name));
+        found.faults.extend(
+            backend
+                .network_faults(&node.name)
+                .into_iter()
+                .map(|fault| (node.name.clone(), fault)),
+        );
     }
-    for instance in layout.instances.iter().filter(|instance| backend.instance_is_well(&instance.name)) {
+    for instance in layout
+        .instances
+        .iter()
+        .filter(|instance| backend.instance_is_well(&instance.name))
+    {
         found.instances.insert(instance.name.clone());
     }
-    let pairs = layout.sites.iter().flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
+    let pairs = layout
+        .sites
+        .iter()
+        .flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
     for (from, to) in pairs.filter(|(from, to)| from != to) {
         let (there, back) = (backend.link(from, to), backend.link(to, from));
         if let Some(condition) = link_condition(there, back, round_trip_max) {
@@ -133,7 +175,11 @@ fn conditions(backend: &mut dyn DrillBackend, round_trip_max: Duration) -> Condi
 
 /// Returns the condition of one direction, or `None` if it is healthy. A delay in one direction also delays
 /// the responses to the other.
-fn link_condition(there: LinkShape, back: LinkShape, round_trip_max: Duration) -> Option<LinkCondition> {
+fn link_condition(
+    there: LinkShape,
+    back: LinkShape,
+    round_trip_max: Duration,
+) -> Option<LinkCondition> {
     let delay = |shape: LinkShape| shape.delay + shape.jitter;
     let is_narrow = |shape: LinkShape| shape.loss != LossPercent::ZERO || shape.rate.is_some();
     if there.cut {

@@ -49,7 +49,10 @@ impl Run<'_> {
 
         let started = self.backend.tend().unwrap_or_default();
         if !started.is_empty() {
-            self.record_action(format!("start of processes that had ended: {}", list(&started)));
+            self.record_action(format!(
+                "start of processes that had ended: {}",
+                list(&started)
+            ));
         }
         self.record_conditions();
     }
@@ -60,18 +63,24 @@ impl Run<'_> {
 
     async fn holds(&mut self, condition: Condition) -> bool {
         let newest = self.recorder.last_identity();
-        let recent = newest.filter(|(at, _)| at.elapsed() < RECENT).map(|(_, identity)| identity);
+        let recent = newest
+            .filter(|(at, _)| at.elapsed() < RECENT)
+            .map(|(_, identity)| identity);
         match condition {
             Condition::Answering => recent.is_some(),
             Condition::Silent => recent.is_none(),
-            Condition::OwnerChanged => {
-                recent.and_then(|identity| identity.token).is_some_and(|token| token > self.roles.token)
-            }
+            Condition::OwnerChanged => recent
+                .and_then(|identity| identity.token)
+                .is_some_and(|token| token > self.roles.token),
             Condition::OwnerAtOtherSite => self.site_of(recent) == Some(&self.roles.other_site),
             Condition::OwnerAtOwnerSite => self.site_of(recent) == Some(&self.roles.owner_site),
-            Condition::ParticipantsBack => self.recorder.tunnels_up() >= self.scenario.load.participants,
+            Condition::ParticipantsBack => {
+                self.recorder.tunnels_up() >= self.scenario.load.participants
+            }
             Condition::VictimsUnhealthy => {
-                let Some(status) = self.status().await else { return false };
+                let Some(status) = self.status().await else {
+                    return false;
+                };
                 let mut hit = self.roles.instances_hit.iter();
                 hit.all(|name| status.verdicts.get(name) != Some(&Verdict::Healthy))
             }
@@ -80,7 +89,9 @@ impl Run<'_> {
                 hit.all(|name| !self.backend.runs(&ProcessName::Node(name.clone())))
             }
             Condition::Healthy => {
-                let Some(status) = self.status().await else { return false };
+                let Some(status) = self.status().await else {
+                    return false;
+                };
                 unhealthy(&status, &self.layout).is_none()
             }
             Condition::Led => {
@@ -88,17 +99,24 @@ impl Run<'_> {
                 leader.is_some_and(|leader| self.backend.runs(&ProcessName::Node(leader)))
             }
             Condition::MovesEnded => {
-                let Some(status) = self.status().await else { return false };
+                let Some(status) = self.status().await else {
+                    return false;
+                };
                 !status.moving && is_routed_to_its_owner(self.backend, &status)
             }
-            Condition::AlarmSent => self.operator_view().await.is_some_and(OperatorView::shows_problem),
+            Condition::AlarmSent => self
+                .operator_view()
+                .await
+                .is_some_and(OperatorView::shows_problem),
             Condition::RedisPaired => {
                 let redis = self.status().await.and_then(|status| status.redis);
                 redis.is_some_and(|redis| redis.paired)
             }
             Condition::RedisAtOtherSite => {
                 let redis = self.status().await.and_then(|status| status.redis);
-                let node = redis.as_ref().and_then(|redis| self.layout.node(&redis.node));
+                let node = redis
+                    .as_ref()
+                    .and_then(|redis| self.layout.node(&redis.node));
                 node.is_some_and(|node| node.site == self.roles.other_site)
             }
         }

@@ -9,8 +9,19 @@ use twinsite_model::NodeName;
 impl Run<'_> {
     /// Resolves the hosts to their nodes and records these as victims.
     async fn hosts(&mut self, hosts: &Hosts) -> Vec<NodeName> {
-        let nodes = self.hit(&Processes { nodes: Some(hosts.nodes.clone()), ..Processes::default() }).await;
-        let name = |process| if let ProcessName::Node(name) = process { Some(name) } else { None };
+        let nodes = self
+            .hit(&Processes {
+                nodes: Some(hosts.nodes.clone()),
+                ..Processes::default()
+            })
+            .await;
+        let name = |process| {
+            if let ProcessName::Node(name) = process {
+                Some(name)
+            } else {
+                None
+            }
+        };
         nodes.into_iter().filter_map(name).collect()
     }
 
@@ -23,8 +34,15 @@ impl Run<'_> {
         Ok(())
     }
 
-    pub(super) async fn break_networks(&mut self, fault: &NetworkFaultStep) -> Result<(), StepError> {
-        let nodes = self.hosts(&Hosts { nodes: fault.nodes.clone() }).await;
+    pub(super) async fn break_networks(
+        &mut self,
+        fault: &NetworkFaultStep,
+    ) -> Result<(), StepError> {
+        let nodes = self
+            .hosts(&Hosts {
+                nodes: fault.nodes.clone(),
+            })
+            .await;
         self.record_action(format!("{}: the hosts of {}", fault.kind, list(&nodes)));
         for node in &nodes {
             self.backend.add_network_fault(node, fault.kind)?;
@@ -35,7 +53,10 @@ impl Run<'_> {
     /// Freezes the guardians first, because a running guardian would kill its frozen node.
     pub(super) async fn freeze_hosts(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("SIGSTOP of all processes on the hosts of {}", list(&nodes)));
+        self.record_action(format!(
+            "SIGSTOP of all processes on the hosts of {}",
+            list(&nodes)
+        ));
         let guardians = nodes.iter().cloned().map(ProcessName::Guardian);
         for process in guardians.chain(nodes.iter().cloned().map(ProcessName::Node)) {
             self.backend.freeze(&process)?;
@@ -45,7 +66,10 @@ impl Run<'_> {
 
     pub(super) async fn flush_firewalls(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("nft flush ruleset on the hosts of {}", list(&nodes)));
+        self.record_action(format!(
+            "nft flush ruleset on the hosts of {}",
+            list(&nodes)
+        ));
         for node in &nodes {
             self.backend.flush_firewall(node)?;
         }
@@ -54,7 +78,10 @@ impl Run<'_> {
 
     pub(super) async fn close_ports(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("drop client traffic to the hosts of {}", list(&nodes)));
+        self.record_action(format!(
+            "drop client traffic to the hosts of {}",
+            list(&nodes)
+        ));
         for node in &nodes {
             self.backend.set_port_closed(node, true)?;
         }
@@ -64,7 +91,10 @@ impl Run<'_> {
     pub(super) async fn open_ports(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         self.status().await;
         let nodes = self.roles.nodes(&hosts.nodes);
-        self.record_action(format!("allow client traffic to the hosts of {}", list(&nodes)));
+        self.record_action(format!(
+            "allow client traffic to the hosts of {}",
+            list(&nodes)
+        ));
         for node in &nodes {
             self.backend.set_port_closed(node, false)?;
         }
@@ -73,7 +103,10 @@ impl Run<'_> {
 
     pub(super) async fn end_certificates(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("expire the client-facing certificate on the hosts of {}", list(&nodes)));
+        self.record_action(format!(
+            "expire the client-facing certificate on the hosts of {}",
+            list(&nodes)
+        ));
         for node in &nodes {
             self.backend.end_certificate(node)?;
         }
@@ -100,9 +133,15 @@ impl Run<'_> {
     }
 
     pub(super) fn upstream(&mut self, upstream: &Upstream) -> Result<(), StepError> {
-        let instances = self.roles.instances(&upstream.instances, &self.recorder.tunnels());
+        let instances = self
+            .roles
+            .instances(&upstream.instances, &self.recorder.tunnels());
         self.roles.instances_hit.extend(instances.iter().cloned());
-        self.record_action(format!("response mode of {}: {}", list(&instances), upstream.answer));
+        self.record_action(format!(
+            "response mode of {}: {}",
+            list(&instances),
+            upstream.answer
+        ));
         for instance in &instances {
             self.backend.set_answers(instance, upstream.answer)?;
         }

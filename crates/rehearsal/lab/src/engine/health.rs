@@ -11,8 +11,13 @@ pub(super) const POLL: Duration = Duration::from_millis(20);
 
 /// Whether the provider, if there is one, routes the floating address to its owner.
 pub(super) fn is_routed_to_its_owner(backend: &dyn DrillBackend, status: &ClusterStatus) -> bool {
-    let Some(provider) = backend.provider() else { return true };
-    status.owner.as_ref().is_some_and(|(owner, _)| provider.is_settled_at(owner))
+    let Some(provider) = backend.provider() else {
+        return true;
+    };
+    status
+        .owner
+        .as_ref()
+        .is_some_and(|(owner, _)| provider.is_settled_at(owner))
 }
 
 /// Returns a short reason why the cluster is not fully healthy, or `None` if it is.
@@ -29,12 +34,18 @@ pub(super) fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<Strin
     if status.alarms.contains("entrance-closed") {
         return Some("the second entrance is closed".to_owned());
     }
-    let unheard = layout.nodes.iter().find(|node| !status.heard.contains(&node.name));
+    let unheard = layout
+        .nodes
+        .iter()
+        .find(|node| !status.heard.contains(&node.name));
     if let Some(node) = unheard {
         return Some(format!("{} is not heard", node.name));
     }
     let verdict = |name| status.verdicts.get(name).copied().unwrap_or_default();
-    let bad = layout.instances.iter().find(|instance| verdict(&instance.name) != Verdict::Healthy)?;
+    let bad = layout
+        .instances
+        .iter()
+        .find(|instance| verdict(&instance.name) != Verdict::Healthy)?;
     Some(format!("{} is {}", bad.name, verdict(&bad.name).as_str()))
 }
 

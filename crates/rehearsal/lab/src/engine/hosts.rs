@@ -15,7 +15,11 @@ pub(super) fn report(found: &HostProbeAnalysis, since: impl Fn(Instant) -> i64) 
         node: host.host.to_string(),
         probes: host.probes,
         answers: host.answers,
-        answered: host.periods.iter().map(|period| (since(period.from), since(period.to))).collect(),
+        answered: host
+            .periods
+            .iter()
+            .map(|period| (since(period.from), since(period.to)))
+            .collect(),
     });
     HostProbeReport {
         two_hosts_ms: ceil_ms(found.two_hosts.total),
@@ -53,8 +57,10 @@ mod tests {
     #[test]
     fn overlaps_round_up_and_times_count_from_the_fault() {
         let fault = Instant::now();
-        let (before, after) =
-            (fault.checked_sub(Duration::from_millis(20)).unwrap(), Duration::from_millis(30));
+        let (before, after) = (
+            fault.checked_sub(Duration::from_millis(20)).unwrap(),
+            Duration::from_millis(30),
+        );
         let found = HostProbeAnalysis {
             two_hosts: DurationSummary {
                 longest: Duration::from_micros(10),
@@ -64,7 +70,10 @@ mod tests {
                 host: "gra-1".parse().unwrap(),
                 probes: 9,
                 answers: 5,
-                periods: vec![Period { from: before, to: fault + after }],
+                periods: vec![Period {
+                    from: before,
+                    to: fault + after,
+                }],
             }],
             ..HostProbeAnalysis::default()
         };
@@ -75,7 +84,13 @@ mod tests {
         let report = report(&found, since);
         assert_eq!((report.two_hosts_longest_ms, report.two_hosts_ms), (1, 2));
         assert_eq!(report.hosts[0].answered, [(-20, 30)]);
-        let window = Period { from: fault, to: fault + 2 * after };
-        assert_eq!(lines(&found, window), [(fault + after, "last answer of host gra-1".to_owned())]);
+        let window = Period {
+            from: fault,
+            to: fault + 2 * after,
+        };
+        assert_eq!(
+            lines(&found, window),
+            [(fault + after, "last answer of host gra-1".to_owned())]
+        );
     }
 }

@@ -76,14 +76,29 @@ impl History {
         };
         let seen = period.to;
         if now.duration_since(seen) > BLIND {
-            let unknown = Conditions { excuse: Some(Excuse::Unknown), ..Conditions::default() };
-            self.0.push((Period { from: seen, to: now }, unknown));
+            let unknown = Conditions {
+                excuse: Some(Excuse::Unknown),
+                ..Conditions::default()
+            };
+            self.0.push((
+                Period {
+                    from: seen,
+                    to: now,
+                },
+                unknown,
+            ));
             self.0.push((Period { from: now, to: now }, conditions));
             return;
         }
         period.to = now;
         if *last != conditions {
-            self.0.push((Period { from: seen, to: now }, conditions));
+            self.0.push((
+                Period {
+                    from: seen,
+                    to: now,
+                },
+                conditions,
+            ));
         }
     }
 
@@ -91,8 +106,9 @@ impl History {
     pub fn has_quorum(&self, period: Period, layout: &Layout) -> bool {
         let all: Vec<_> = self.between(period.from, period.to).collect();
         let votes = |node: &&NodeLayout| {
-            all.iter()
-                .all(|now| now.links.is_empty() && now.nodes.get(&node.name).is_some_and(|it| it.votes()))
+            all.iter().all(|now| {
+                now.links.is_empty() && now.nodes.get(&node.name).is_some_and(|it| it.votes())
+            })
         };
         let voters = layout.nodes.iter().filter(|node| node.kind.votes());
         !all.is_empty() && 2 * voters.clone().filter(votes).count() > voters.count()
@@ -101,14 +117,19 @@ impl History {
     /// Returns the start of an outage, and each time at which the conditions changed during it.
     fn starts_in(&self, outage: Period) -> impl Iterator<Item = Instant> {
         let changes = self.0.iter().map(|(period, _)| period.to);
-        std::iter::once(outage.from).chain(changes.filter(move |at| (outage.from..outage.to).contains(at)))
+        std::iter::once(outage.from)
+            .chain(changes.filter(move |at| (outage.from..outage.to).contains(at)))
     }
 
     /// Returns all conditions that held at some time between `from` and `to`.
     fn between(&self, from: Instant, to: Instant) -> impl Iterator<Item = &Conditions> + Clone {
         // A period that was over at `from` does not count.
-        let touches = move |period: &Period| period.from <= to && (period.to > from || period.from >= from);
-        self.0.iter().filter(move |(period, _)| touches(period)).map(|(_, conditions)| conditions)
+        let touches =
+            move |period: &Period| period.from <= to && (period.to > from || period.from >= from);
+        self.0
+            .iter()
+            .filter(move |(period, _)| touches(period))
+            .map(|(_, conditions)| conditions)
     }
 }
 
@@ -147,10 +168,18 @@ pub fn unserved(
     let mut worst: Option<LivenessViolation> = None;
     for (dark, owner) in outages(answers, observed, bounds.takeover) {
         for since in history.starts_in(dark) {
-            let left = Period { from: since, to: dark.to };
+            let left = Period {
+                from: since,
+                to: dark.to,
+            };
             let takeover = bounds.takeover + provider(left);
-            let Some(found) = violation(left, takeover, owner, history, layout, bounds) else { continue };
-            if worst.as_ref().is_none_or(|worst| worst.excess() < found.excess()) {
+            let Some(found) = violation(left, takeover, owner, history, layout, bounds) else {
+                continue;
+            };
+            if worst
+                .as_ref()
+                .is_none_or(|worst| worst.excess() < found.excess())
+            {
                 worst = Some(found);
             }
         }
@@ -194,12 +223,22 @@ fn more_time(
     layout: &Layout,
     bounds: &Bounds,
 ) -> Duration {
-    let is_unfit =
-        |name: &NodeName| conditions.iter().any(|now| now.nodes.get(name) == Some(&NodeCondition::Unfit));
+    let is_unfit = |name: &NodeName| {
+        conditions
+            .iter()
+            .any(|now| now.nodes.get(name) == Some(&NodeCondition::Unfit))
+    };
     let may_own = |name: &&NodeName| layout.node(name).is_some_and(|node| node.kind.may_own());
-    let unfit: Vec<_> = quorum.iter().filter(may_own).filter(|name| is_unfit(name)).collect();
-    let detection =
-        if unfit.iter().any(|name| Some(*name) == owner) { bounds.detection } else { Duration::ZERO };
+    let unfit: Vec<_> = quorum
+        .iter()
+        .filter(may_own)
+        .filter(|name| is_unfit(name))
+        .collect();
+    let detection = if unfit.iter().any(|name| Some(*name) == owner) {
+        bounds.detection
+    } else {
+        Duration::ZERO
+    };
     let tried = unfit.iter().filter(|name| Some(**name) != owner).count();
     detection + bounds.attempt * u32::try_from(tried).unwrap_or(u32::MAX)
 }
@@ -221,21 +260,33 @@ fn could_serve(
         return None;
     }
     let always = |node: &NodeLayout, wanted: fn(NodeCondition) -> bool| {
-        conditions.iter().all(|now| now.nodes.get(&node.name).is_some_and(|condition| wanted(*condition)))
+        conditions.iter().all(|now| {
+            now.nodes
+                .get(&node.name)
+                .is_some_and(|condition| wanted(*condition))
+        })
     };
     let link = |now: &Conditions, from: &SiteName, to: &SiteName| {
         now.links.get(&(from.clone(), to.clone())).copied()
     };
-    let both =
-        |now: &Conditions, one: &SiteName, other: &SiteName| [link(now, one, other), link(now, other, one)];
+    let both = |now: &Conditions, one: &SiteName, other: &SiteName| {
+        [link(now, one, other), link(now, other, one)]
+    };
     let is_whole = |one: &SiteName, other: &SiteName| {
-        one == other || conditions.iter().all(|now| both(now, one, other) == [None, None])
+        one == other
+            || conditions
+                .iter()
+                .all(|now| both(now, one, other) == [None, None])
     };
     let voters = layout.nodes.iter().filter(|node| node.kind.votes()).count();
     // Nodes of a site share their links, so a majority consists of all healthy nodes of some sites.
     for chosen in 1..1_u32 << layout.sites.len() {
         let is_chosen = |site: &SiteName| {
-            layout.sites.iter().position(|known| known == site).is_some_and(|at| chosen >> at & 1 == 1)
+            layout
+                .sites
+                .iter()
+                .position(|known| known == site)
+                .is_some_and(|at| chosen >> at & 1 == 1)
         };
         let members: Vec<_> = layout
             .nodes
@@ -244,36 +295,53 @@ fn could_serve(
             .collect();
         let sites: BTreeSet<_> = members.iter().map(|node| &node.site).collect();
         if members.iter().filter(|node| node.kind.votes()).count() * 2 <= voters
-            || !sites.iter().all(|one| sites.iter().all(|other| is_whole(one, other)))
+            || !sites
+                .iter()
+                .all(|one| sites.iter().all(|other| is_whole(one, other)))
         {
             continue;
         }
         // A node connected to only some of them can keep disturbing their elections.
         let disturbs = |other: &NodeLayout| {
-            conditions.iter().filter(|now| now.nodes.get(&other.name).is_some_and(|node| node.runs())).any(
-                |now| {
+            conditions
+                .iter()
+                .filter(|now| now.nodes.get(&other.name).is_some_and(|node| node.runs()))
+                .any(|now| {
                     let links: BTreeSet<_> = sites
                         .iter()
                         .flat_map(|site| both(now, site, &other.site))
                         .map(|link| link.map(|link| link as u8))
                         .collect();
                     links.len() > 1 || links.contains(&Some(LinkCondition::Impaired as u8))
-                },
-            )
+                })
         };
-        if layout.nodes.iter().filter(|node| !sites.contains(&node.site)).any(disturbs) {
+        if layout
+            .nodes
+            .iter()
+            .filter(|node| !sites.contains(&node.site))
+            .any(disturbs)
+        {
             continue;
         }
-        let answers =
-            |instance: &InstanceLayout| conditions.iter().all(|now| now.instances.contains(&instance.name));
+        let answers = |instance: &InstanceLayout| {
+            conditions
+                .iter()
+                .all(|now| now.instances.contains(&instance.name))
+        };
         let serves = |node: &&&NodeLayout| {
             node.kind.may_own()
                 && always(node, |condition| condition == NodeCondition::Well)
-                && layout.instances.iter().any(|one| answers(one) && is_whole(&node.site, &one.site))
+                && layout
+                    .instances
+                    .iter()
+                    .any(|one| answers(one) && is_whole(&node.site, &one.site))
         };
         if let Some(candidate) = members.iter().find(serves) {
             let candidate = candidate.name.clone();
-            return Some((members.iter().map(|node| node.name.clone()).collect(), candidate));
+            return Some((
+                members.iter().map(|node| node.name.clone()).collect(),
+                candidate,
+            ));
         }
     }
     None
@@ -281,7 +349,11 @@ fn could_serve(
 
 /// Returns the periods longer than `than` in which no new connection got a response, each with the node that
 /// responded last.
-fn outages(answers: &[ResponseRecord], observed: Period, than: Duration) -> Vec<(Period, Option<&NodeName>)> {
+fn outages(
+    answers: &[ResponseRecord],
+    observed: Period,
+    than: Duration,
+) -> Vec<(Period, Option<&NodeName>)> {
     let is_seen = |answer: &&ResponseRecord| {
         answer.kind == Kind::NewConnection
             && answer.floating
@@ -291,8 +363,10 @@ fn outages(answers: &[ResponseRecord], observed: Period, than: Duration) -> Vec<
     seen.sort_by_key(|answer| answer.received);
     let mut found = Vec::new();
     let (mut last, mut owner) = (observed.from, None);
-    let ends =
-        seen.iter().map(|answer| (answer.received, answering_node(answer))).chain([(observed.to, None)]);
+    let ends = seen
+        .iter()
+        .map(|answer| (answer.received, answering_node(answer)))
+        .chain([(observed.to, None)]);
     for (at, by) in ends {
         if at.duration_since(last) > than {
             found.push((Period { from: last, to: at }, owner));

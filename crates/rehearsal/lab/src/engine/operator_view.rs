@@ -17,23 +17,44 @@ impl Run<'_> {
         let (api, at) = (self.api, Instant::now());
         let status = self.await_supervised(api.status()).await.ok()?;
         // If no voter reaches the webhook, the cluster can only raise its alarms.
-        let is_cut = |node| self.backend.network_faults(node).iter().any(|fault| fault.cuts_uplink());
-        let mut voters = self.backend.layout().nodes.iter().filter(|node| node.kind.votes());
+        let is_cut = |node| {
+            self.backend
+                .network_faults(node)
+                .iter()
+                .any(|fault| fault.cuts_uplink())
+        };
+        let mut voters = self
+            .backend
+            .layout()
+            .nodes
+            .iter()
+            .filter(|node| node.kind.votes());
         let notified = if voters.all(|node| is_cut(&node.name)) {
             status.alarms.clone()
         } else {
             self.backend.notified_alarms()
         };
-        Some(OperatorView::new(at, status.is_green, &status.alarms, &notified))
+        Some(OperatorView::new(
+            at,
+            status.is_green,
+            &status.alarms,
+            &notified,
+        ))
     }
 
     /// Takes a sample if one is due. Samples are taken only during a long failure, so that they delay no other step.
     pub(super) async fn sample_operator_view(&mut self) {
-        if self.operator_views.checked.is_some_and(|at| at.elapsed() < SAMPLE_EVERY) {
+        if self
+            .operator_views
+            .checked
+            .is_some_and(|at| at.elapsed() < SAMPLE_EVERY)
+        {
             return;
         }
         let last = failing_periods(&self.recorder.downloads()).pop();
-        if last.is_some_and(|last| last.from.elapsed() > REPORT_LIMIT && last.to.elapsed() < STILL_FAILING) {
+        if last.is_some_and(|last| {
+            last.from.elapsed() > REPORT_LIMIT && last.to.elapsed() < STILL_FAILING
+        }) {
             let view = self.operator_view().await;
             self.operator_views.samples.extend(view);
         }

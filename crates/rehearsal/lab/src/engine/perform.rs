@@ -56,7 +56,11 @@ fn timeline(
 ) -> Vec<TimelineEntry> {
     let mut entries = Vec::new();
     for (at, what) in actions {
-        entries.push(TimelineEntry { at_ms: since(fault, *at), source: "drill".into(), what: what.clone() });
+        entries.push(TimelineEntry {
+            at_ms: since(fault, *at),
+            source: "drill".into(),
+            what: what.clone(),
+        });
     }
     let name = |id| {
         let node = layout.nodes.iter().find(|node| node.id == id);
@@ -65,11 +69,19 @@ fn timeline(
     for item in journal {
         if let Some(what) = phases::describe_event(&item.event, name) {
             let at_ms = item.at.0.cast_signed() - fault_wall.0.cast_signed();
-            entries.push(TimelineEntry { at_ms, source: "cluster".into(), what });
+            entries.push(TimelineEntry {
+                at_ms,
+                source: "cluster".into(),
+                what,
+            });
         }
     }
     for (at, what) in phases::owner_response_lines(&seen.answers, fault) {
-        entries.push(TimelineEntry { at_ms: since(fault, at), source: "clients".into(), what });
+        entries.push(TimelineEntry {
+            at_ms: since(fault, at),
+            source: "clients".into(),
+            what,
+        });
     }
     entries.sort_by_key(|entry| entry.at_ms);
     entries
@@ -100,14 +112,24 @@ impl Run<'_> {
             self.record_action("aborted".to_owned());
         }
         // Only the audit applies to an aborted drill.
-        let expectations = if aborted { Vec::new() } else { self.check_outcome(after.as_ref()) };
-        let (settled_site, silent_sites) = (self.owner_site(after.as_ref()), self.sites_without_nodes());
+        let expectations = if aborted {
+            Vec::new()
+        } else {
+            self.check_outcome(after.as_ref())
+        };
+        let (settled_site, silent_sites) =
+            (self.owner_site(after.as_ref()), self.sites_without_nodes());
         let seen = self.recorder.recording();
         let own_gap = self.own_gap(&seen, fault, observed_at);
 
         let mut windows = vec![
             self.window(began, fault, Some(&self.roles.owner_site.clone()), &[]),
-            self.window(settled_at + ANNOUNCE_GRACE, observed_at, settled_site.as_ref(), &silent_sites),
+            self.window(
+                settled_at + ANNOUNCE_GRACE,
+                observed_at,
+                settled_site.as_ref(),
+                &silent_sites,
+            ),
         ];
         let journal = self.journal.items();
         let of_fault = journal.get(journal_before..).unwrap_or_default().to_vec();
@@ -117,12 +139,31 @@ impl Run<'_> {
             let healed = self.status().await;
             sleep(HEALED_HOLD).await;
             let site = self.owner_site(healed.as_ref());
-            windows.push(self.window(healed_at + ANNOUNCE_GRACE, Instant::now(), site.as_ref(), &[]));
+            windows.push(self.window(
+                healed_at + ANNOUNCE_GRACE,
+                Instant::now(),
+                site.as_ref(),
+                &[],
+            ));
         }
         let clients_ended = self.end_clients().await;
-        let unserved = self.unserved(Period { from: began, to: clients_ended });
+        let unserved = self.unserved(Period {
+            from: began,
+            to: clients_ended,
+        });
         let unreported = self.unreported();
-        let Self { recorder, sampler, prober, journal, store, layout, actions, broken, before, .. } = self;
+        let Self {
+            recorder,
+            sampler,
+            prober,
+            journal,
+            store,
+            layout,
+            actions,
+            broken,
+            before,
+            ..
+        } = self;
         // Stop the sampler here, so that its last period is in the recording.
         drop(sampler);
 
@@ -130,8 +171,11 @@ impl Run<'_> {
         if layout.provider.is_some() {
             // A late provider call may route the address back to the former owner until that is repaired. The
             // two owners are never reachable simultaneously, so only a lasting wrong route is a failure.
-            let is_settled =
-                |at: &Instant| windows.iter().any(|window| (window.from..window.to).contains(at));
+            let is_settled = |at: &Instant| {
+                windows
+                    .iter()
+                    .any(|window| (window.from..window.to).contains(at))
+            };
             whole.answers.retain(|answer| is_settled(&answer.received));
         }
         let writes = store.map(|store| store.writes()).unwrap_or_default();
@@ -140,13 +184,23 @@ impl Run<'_> {
         if layout.ground == NetworkMode::Lab {
             audit.take_unreported(unreported.as_ref(), fault);
         }
-        let observed = Period { from: fault, to: observed_at };
-        let probing = prober.map(Prober::finish).transpose().map_err(super::BackendError::new)?;
+        let observed = Period {
+            from: fault,
+            to: observed_at,
+        };
+        let probing = prober
+            .map(Prober::finish)
+            .transpose()
+            .map_err(super::BackendError::new)?;
         let answering = probing.map(|probing| who_answered(&probing, observed));
         let mut timeline = timeline(&layout, &seen, fault, fault_wall, &actions, &of_fault);
         if let Some(answering) = &answering {
             audit.take_hosts(answering, fault);
-            let entry = |(at, what)| TimelineEntry { at_ms: since(fault, at), source: "probes".into(), what };
+            let entry = |(at, what)| TimelineEntry {
+                at_ms: since(fault, at),
+                source: "probes".into(),
+                what,
+            };
             timeline.extend(hosts::lines(answering, observed).into_iter().map(entry));
             timeline.sort_by_key(|entry| entry.at_ms);
         }
@@ -154,7 +208,10 @@ impl Run<'_> {
         spans.phases = phases::spans(&of_fault, fault_wall);
         let report = RunReport {
             run: number,
-            gap_ms: super::GapMs { own: own_gap, ..gaps(layout.ground, &seen, fault, observed_at) },
+            gap_ms: super::GapMs {
+                own: own_gap,
+                ..gaps(layout.ground, &seen, fault, observed_at)
+            },
             phases_ms: phases::of(&spans.phases),
             requests: (&seen.requests).into(),
             connects: (&seen.connects).into(),
@@ -163,7 +220,10 @@ impl Run<'_> {
             logins_lost: seen.logins_lost.len() as u64,
             participants_lost: seen.participants_lost.len() as u64,
             answering: answering.map(|answering| hosts::report(&answering, |at| since(fault, at))),
-            owner_before: before.owner.as_ref().map(|(node, token)| format!("{node} ({token})")),
+            owner_before: before
+                .owner
+                .as_ref()
+                .map(|(node, token)| format!("{node} ({token})")),
             owner_after: after
                 .as_ref()
                 .and_then(|after| after.owner.as_ref())
@@ -183,7 +243,11 @@ impl Run<'_> {
 
     async fn wait_settled(&mut self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
-        for condition in [Condition::Answering, Condition::MovesEnded, Condition::ParticipantsBack] {
+        for condition in [
+            Condition::Answering,
+            Condition::MovesEnded,
+            Condition::ParticipantsBack,
+        ] {
             let left = deadline.saturating_duration_since(Instant::now());
             if !self.wait(condition, left).await && !self.is_aborted() {
                 self.broken.push(format!(
@@ -192,7 +256,8 @@ impl Run<'_> {
                 ));
             }
         }
-        self.wait_announced(deadline.saturating_duration_since(Instant::now())).await;
+        self.wait_announced(deadline.saturating_duration_since(Instant::now()))
+            .await;
     }
 
     /// Waits for correct announcements if a provider routes the address. Nodes learn the route by polling,
@@ -208,7 +273,10 @@ impl Run<'_> {
             let now = Instant::now();
             let expected = self.window(now, now, site.as_ref(), &silent).expected;
             let last = self.recorder.announced_last(expected.keys());
-            if expected.iter().all(|(name, address)| last.get(name) == Some(&Some(*address))) {
+            if expected
+                .iter()
+                .all(|(name, address)| last.get(name) == Some(&Some(*address)))
+            {
                 return;
             }
             if now >= deadline || self.is_aborted() {
@@ -222,7 +290,9 @@ impl Run<'_> {
     fn own_gap(&self, seen: &Recording, from: Instant, to: Instant) -> Option<u64> {
         let provider = self.backend.provider()?;
         let gap = gap::http(&seen.answers, Kind::NewConnection, from, to)?;
-        Some(whole_ms(gap.lasts().saturating_sub(provider.worked_in(gap))))
+        Some(whole_ms(
+            gap.lasts().saturating_sub(provider.worked_in(gap)),
+        ))
     }
 
     fn owner_site(&self, status: Option<&ClusterStatus>) -> Option<SiteName> {
@@ -249,11 +319,24 @@ impl Run<'_> {
         owner_site: Option<&SiteName>,
         silent: &[SiteName],
     ) -> SettledPeriod {
-        let instances = self.layout.instances.iter().filter(|instance| !silent.contains(&instance.site));
+        let instances = self
+            .layout
+            .instances
+            .iter()
+            .filter(|instance| !silent.contains(&instance.site));
         let expected = instances
-            .map(|instance| (instance.name.clone(), self.layout.announced(&instance.site, owner_site)))
+            .map(|instance| {
+                (
+                    instance.name.clone(),
+                    self.layout.announced(&instance.site, owner_site),
+                )
+            })
             .collect();
-        SettledPeriod { from, to: to.max(from), expected }
+        SettledPeriod {
+            from,
+            to: to.max(from),
+            expected,
+        }
     }
 
     /// Restores the cluster. Returns the time since which it is healthy, or `None` if it was rebuilt.
@@ -275,12 +358,14 @@ impl Run<'_> {
         };
         if let Err(error) = healed {
             // Report this as a failure of the run, and give the next run a new cluster.
-            self.broken.push(format!("the cluster did not recover: {error}"));
+            self.broken
+                .push(format!("the cluster did not recover: {error}"));
             self.rebuild().await?;
             return Ok(None);
         }
         if !self.wait(Condition::ParticipantsBack, timeout).await {
-            self.broken.push("not all participants reconnected after the return".to_owned());
+            self.broken
+                .push("not all participants reconnected after the return".to_owned());
         }
         self.wait_announced(timeout).await;
         Ok(Some(Instant::now()))
@@ -322,7 +407,8 @@ impl Run<'_> {
 
     fn check_outcome(&mut self, after: Option<&ClusterStatus>) -> Vec<Check> {
         let Some(after) = after else {
-            self.broken.push("cannot query the cluster for its final state".to_owned());
+            self.broken
+                .push("cannot query the cluster for its final state".to_owned());
             return Vec::new();
         };
         let moves = twinsite_drill::report::verdict::moves(&self.journal.items());
@@ -338,9 +424,18 @@ impl Run<'_> {
             let line = format!(
                 "{over_limit} of {calls} provider calls so far broke a rate limit or hit a login block"
             );
-            checks.push(Check { name: "provider_limits".into(), holds: over_limit == 0, line });
+            checks.push(Check {
+                name: "provider_limits".into(),
+                holds: over_limit == 0,
+                line,
+            });
         }
-        self.broken.extend(checks.iter().filter(|check| !check.holds).map(|check| check.line.clone()));
+        self.broken.extend(
+            checks
+                .iter()
+                .filter(|check| !check.holds)
+                .map(|check| check.line.clone()),
+        );
         checks
     }
 }

@@ -28,7 +28,10 @@ impl Roles {
     pub(super) fn new(layout: &Layout, status: &ClusterStatus) -> Option<Self> {
         let (owner, token) = status.owner.clone()?;
         let owner_site = layout.node(&owner)?.site.clone();
-        let other_site = layout.serving_sites().find(|site| **site != owner_site)?.clone();
+        let other_site = layout
+            .serving_sites()
+            .find(|site| **site != owner_site)?
+            .clone();
         Some(Self {
             layout: layout.clone(),
             owner_site,
@@ -67,13 +70,20 @@ impl Roles {
 
     pub(super) fn nodes(&self, target: &NodeTarget) -> Vec<NodeName> {
         let chosen = |choose: &dyn Fn(&NodeLayout) -> bool| {
-            self.layout.nodes.iter().filter(|node| choose(node)).map(|node| node.name.clone()).collect()
+            self.layout
+                .nodes
+                .iter()
+                .filter(|node| choose(node))
+                .map(|node| node.name.clone())
+                .collect()
         };
         match target {
             NodeTarget::Owner => vec![self.owner.clone()],
             NodeTarget::Leader => self.leader.iter().cloned().collect(),
             NodeTarget::OwnerSite => chosen(&|node| node.site == self.owner_site),
-            NodeTarget::Standby => chosen(&|node| node.site == self.owner_site && node.name != self.owner),
+            NodeTarget::Standby => {
+                chosen(&|node| node.site == self.owner_site && node.name != self.owner)
+            }
             NodeTarget::OtherSite => chosen(&|node| node.site == self.other_site),
             NodeTarget::Witness => chosen(&|node| node.kind == NodeKind::Witness),
             NodeTarget::Majority => {
@@ -87,15 +97,30 @@ impl Roles {
     }
 
     pub(super) fn instances(&self, target: &InstanceTarget, seen: &[Tunnel]) -> Vec<UpstreamName> {
-        let at = |site: &SiteName| self.layout.instances_at(site).map(|place| place.name.clone()).collect();
+        let at = |site: &SiteName| {
+            self.layout
+                .instances_at(site)
+                .map(|place| place.name.clone())
+                .collect()
+        };
         match target {
             InstanceTarget::Busiest => busiest(seen)
-                .or_else(|| self.layout.instances_at(&self.owner_site).next().map(|place| place.name.clone()))
+                .or_else(|| {
+                    self.layout
+                        .instances_at(&self.owner_site)
+                        .next()
+                        .map(|place| place.name.clone())
+                })
                 .into_iter()
                 .collect(),
             InstanceTarget::OwnerSite => at(&self.owner_site),
             InstanceTarget::OtherSite => at(&self.other_site),
-            InstanceTarget::All => self.layout.instances.iter().map(|place| place.name.clone()).collect(),
+            InstanceTarget::All => self
+                .layout
+                .instances
+                .iter()
+                .map(|place| place.name.clone())
+                .collect(),
             InstanceTarget::Victims => self.instances_hit.iter().cloned().collect(),
             InstanceTarget::Named(name) => vec![name.clone()],
         }
@@ -103,12 +128,30 @@ impl Roles {
 
     /// Resolves a step's processes. Guardians come first, because a running guardian would report its node's death.
     pub(super) fn processes(&self, processes: &Processes, seen: &[Tunnel]) -> Vec<ProcessName> {
-        let guardians = processes.guardians.iter().flat_map(|target| self.nodes(target));
+        let guardians = processes
+            .guardians
+            .iter()
+            .flat_map(|target| self.nodes(target));
         let nodes = processes.nodes.iter().flat_map(|target| self.nodes(target));
-        let instances = processes.instances.iter().flat_map(|target| self.instances(target, seen));
-        let redis: Vec<_> = processes.redis.iter().flat_map(|target| self.nodes(target)).collect();
-        let beside = |name: &&NodeName| self.layout.managed_servers().any(|(node, _)| node.name == **name);
-        let servers = redis.iter().filter(beside).cloned().map(ProcessName::ManagedRedis);
+        let instances = processes
+            .instances
+            .iter()
+            .flat_map(|target| self.instances(target, seen));
+        let redis: Vec<_> = processes
+            .redis
+            .iter()
+            .flat_map(|target| self.nodes(target))
+            .collect();
+        let beside = |name: &&NodeName| {
+            self.layout
+                .managed_servers()
+                .any(|(node, _)| node.name == **name)
+        };
+        let servers = redis
+            .iter()
+            .filter(beside)
+            .cloned()
+            .map(ProcessName::ManagedRedis);
         guardians
             .map(ProcessName::Guardian)
             .chain(nodes.map(ProcessName::Node))
@@ -139,5 +182,8 @@ fn busiest(seen: &[Tunnel]) -> Option<UpstreamName> {
     for tunnel in seen.iter().filter(|tunnel| tunnel.lost.is_none()) {
         *participants.entry(&tunnel.instance).or_default() += 1;
     }
-    participants.into_iter().max_by_key(|(_, count)| *count).map(|(instance, _)| instance.clone())
+    participants
+        .into_iter()
+        .max_by_key(|(_, count)| *count)
+        .map(|(instance, _)| instance.clone())
 }

@@ -105,9 +105,11 @@ impl<'a> Run<'a> {
         let prober = backend.prober()?;
         let kernels = backend.kernels()?;
         let sampler = match layout.ground {
-            NetworkMode::Loopback => {
-                Some(Sampler::of_processes(layout.floating, backend.pids(), Arc::clone(&recorder))?)
-            }
+            NetworkMode::Loopback => Some(Sampler::of_processes(
+                layout.floating,
+                backend.pids(),
+                Arc::clone(&recorder),
+            )?),
             // Every candidate has a routed address, so its kernel does not show the owner.
             NetworkMode::Lab if kernels.is_empty() => None,
             NetworkMode::Lab => Some(Sampler::of_hosts(kernels, Arc::clone(&recorder))?),
@@ -141,7 +143,10 @@ impl<'a> Run<'a> {
         sleep(scenario.load.warm_up.0).await;
         for condition in [Condition::Answering, Condition::ParticipantsBack] {
             if !run.wait(condition, WARM_UP_MAX).await {
-                let why = format!("condition `{}` not met within {WARM_UP_MAX:?}", condition.as_str());
+                let why = format!(
+                    "condition `{}` not met within {WARM_UP_MAX:?}",
+                    condition.as_str()
+                );
                 return Err(EngineError::Guard(why));
             }
         }
@@ -149,7 +154,10 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn report_progress(&mut self, now: &str) {
-        let step = self.step.map(|(number, of)| format!("step {number}/{of}: ")).unwrap_or_default();
+        let step = self
+            .step
+            .map(|(number, of)| format!("step {number}/{of}: "))
+            .unwrap_or_default();
         (self.on_progress)(&format!("{step}{now}"), Some(&self.recorder));
     }
 
@@ -191,22 +199,34 @@ pub(super) async fn arrange_leader(
 ) -> Result<ClusterStatus, EngineError> {
     let deadline = Instant::now() + LEADER_MAX;
     loop {
-        let owner_site =
-            status.owner.as_ref().and_then(|(owner, _)| layout.node(owner)).map(|node| &node.site);
+        let owner_site = status
+            .owner
+            .as_ref()
+            .and_then(|(owner, _)| layout.node(owner))
+            .map(|node| &node.site);
         let fits = |name: &twinsite_model::NodeName| {
-            let Some(node) = layout.node(name) else { return false };
+            let Some(node) = layout.node(name) else {
+                return false;
+            };
             match place {
                 LeaderRequirement::Any => true,
                 LeaderRequirement::AwayFromOwnerSite => Some(&node.site) != owner_site,
                 LeaderRequirement::AtOwnerSite => Some(&node.site) == owner_site,
-                LeaderRequirement::Owner => status.owner.as_ref().is_some_and(|(owner, _)| owner == name),
+                LeaderRequirement::Owner => status
+                    .owner
+                    .as_ref()
+                    .is_some_and(|(owner, _)| owner == name),
                 LeaderRequirement::Witness => node.kind == NodeKind::Witness,
             }
         };
         if status.leader.as_ref().is_some_and(&fits) {
             return Ok(status);
         }
-        let target = layout.nodes.iter().map(|node| &node.name).find(|name| fits(name));
+        let target = layout
+            .nodes
+            .iter()
+            .map(|node| &node.name)
+            .find(|name| fits(name));
         let refused = match target {
             Some(target) => api.lead(target).await.err().map(|error| error.to_string()),
             None => Some("there is no such node".to_owned()),
@@ -214,7 +234,10 @@ pub(super) async fn arrange_leader(
         sleep(Duration::from_millis(100)).await;
         status = api.status().await.unwrap_or(status);
         if Instant::now() > deadline {
-            let leader = status.leader.as_ref().map_or_else(|| "nobody".to_owned(), ToString::to_string);
+            let leader = status
+                .leader
+                .as_ref()
+                .map_or_else(|| "nobody".to_owned(), ToString::to_string);
             let why = refused.map(|why| format!(" ({why})")).unwrap_or_default();
             return Err(EngineError::Guard(format!(
                 "guards.leader: {leader} leads, and the leadership could not be transferred{why}"

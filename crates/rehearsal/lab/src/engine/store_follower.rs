@@ -41,14 +41,23 @@ impl StoreFollower {
         let client = redis::Client::open(url)?;
         let key = stream_key(cluster);
         let mut connection = client.get_multiplexed_async_connection().await?;
-        let newest: redis::streams::StreamRangeReply = connection.xrevrange_count(&key, "+", "-", 1).await?;
-        let mut last = newest.ids.first().map_or_else(|| "0-0".to_owned(), |entry| entry.id.clone());
+        let newest: redis::streams::StreamRangeReply =
+            connection.xrevrange_count(&key, "+", "-", 1).await?;
+        let mut last = newest
+            .ids
+            .first()
+            .map_or_else(|| "0-0".to_owned(), |entry| entry.id.clone());
         let writes = Arc::new(Mutex::new(Vec::new()));
         let found = Arc::clone(&writes);
         let task = tokio::spawn(async move {
             let mut connection = Some(connection);
             loop {
-                match timeout(READ_TIMEOUT, read(&client, &mut connection, &key, &mut last)).await {
+                match timeout(
+                    READ_TIMEOUT,
+                    read(&client, &mut connection, &key, &mut last),
+                )
+                .await
+                {
                     Ok(Ok(tokens)) => {
                         let mut writes = found.lock();
                         let room = WRITES_MAX.saturating_sub(writes.len());
@@ -85,12 +94,19 @@ async fn read(
         None => connection.insert(client.get_multiplexed_async_connection().await?),
     };
     let options = StreamReadOptions::default().count(ENTRIES_PER_READ);
-    let reply: Option<StreamReadReply> = connection.xread_options(&[key], &[&*last], &options).await?;
-    let entries = reply.into_iter().flat_map(|reply| reply.keys).flat_map(|stream| stream.ids);
+    let reply: Option<StreamReadReply> = connection
+        .xread_options(&[key], &[&*last], &options)
+        .await?;
+    let entries = reply
+        .into_iter()
+        .flat_map(|reply| reply.keys)
+        .flat_map(|stream| stream.ids);
     let mut tokens = Vec::new();
     for entry in entries {
         // A write without a readable token counts as having the oldest token, so that it is not missed.
-        let token = entry.get::<String>("token").and_then(|token| token.parse().ok());
+        let token = entry
+            .get::<String>("token")
+            .and_then(|token| token.parse().ok());
         tokens.push(token.unwrap_or_default());
         *last = entry.id;
     }
@@ -133,20 +149,31 @@ mod tests {
     #[tokio::test]
     #[ignore = "needs redis-server"]
     async fn writes_are_followed_through_a_flush() {
-        let Some(_) = twinsite_test_support::require("redis-server") else { return };
+        let Some(_) = twinsite_test_support::require("redis-server") else {
+            return;
+        };
         let launcher = Launcher::new("unused");
         let block = LoopbackBlock::claim().unwrap();
-        let layout =
-            Layout::paired(block.number(), Profile::Lan, &ClusterShape::default(), StoreChoice::OwnRedis);
+        let layout = Layout::paired(
+            block.number(),
+            Profile::Lan,
+            &ClusterShape::default(),
+            StoreChoice::OwnRedis,
+        );
         let folder = tempfile::tempdir().unwrap();
         let mut command = launcher.redis(layout.redis(), folder.path());
-        command.stdout(std::process::Stdio::null()).kill_on_drop(true);
+        command
+            .stdout(std::process::Stdio::null())
+            .kill_on_drop(true);
         let _redis = command.spawn().unwrap();
         let url = layout.redis_url().unwrap();
         let mut connection = redis_at(&url).await;
         let key = stream_key(&layout.cluster);
         let write = async |connection: &mut redis::aio::MultiplexedConnection, token: &str| {
-            let _: String = connection.xadd(&key, "*", &[("op", "pin"), ("token", token)]).await.unwrap();
+            let _: String = connection
+                .xadd(&key, "*", &[("op", "pin"), ("token", token)])
+                .await
+                .unwrap();
         };
         write(&mut connection, "1.1").await;
         let follower = StoreFollower::start(&url, &layout.cluster).await.unwrap();
@@ -154,7 +181,10 @@ mod tests {
         // The store pads tokens like this, so that they sort as text.
         write(&mut connection, "00000000000000000001.00000000000000000003").await;
         until_writes(&follower, &["1.2", "1.3"]).await;
-        redis::cmd("FLUSHALL").exec_async(&mut connection).await.unwrap();
+        redis::cmd("FLUSHALL")
+            .exec_async(&mut connection)
+            .await
+            .unwrap();
         write(&mut connection, "1.1").await;
         write(&mut connection, "unreadable").await;
         until_writes(&follower, &["1.2", "1.3", "1.1", "0.0"]).await;

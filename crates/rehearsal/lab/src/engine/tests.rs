@@ -27,36 +27,71 @@ async fn drill(fence: Fence, rest: &str) -> DrillReport {
     let folder = tempfile::tempdir().unwrap();
     let mut fake = FakeCluster::start(fence, folder.path().to_owned(), &block).await;
     let api = fake.clone();
-    Box::pin(run(&scenario(rest), &mut fake, &api, &DrillOptions::default(), &mut |_| ())).await.unwrap()
+    Box::pin(run(
+        &scenario(rest),
+        &mut fake,
+        &api,
+        &DrillOptions::default(),
+        &mut |_| (),
+    ))
+    .await
+    .unwrap()
 }
 
 #[tokio::test]
 async fn a_failover_is_measured_and_passes() {
-    let [gap_max, back_max] = [2, 5].map(|seconds| time_limit(Duration::from_secs(seconds)).as_secs());
+    let [gap_max, back_max] =
+        [2, 5].map(|seconds| time_limit(Duration::from_secs(seconds)).as_secs());
     let limits = format!("[limits]\nhttp_gap = \"{gap_max}s\"\ntunnels_back = \"{back_max}s\"\n");
     let report = drill(Fence::Works, &format!("{OWNER_KILLED}{limits}")).await;
     assert_eq!(report.broken, Vec::<String>::new());
     let run = &report.runs[0];
     let gap = run.gap_ms.http.unwrap();
-    assert!((60..gap_max * 1_000).contains(&gap), "the address was away for at least 70 ms: {gap}");
+    assert!(
+        (60..gap_max * 1_000).contains(&gap),
+        "the address was away for at least 70 ms: {gap}"
+    );
     assert!(run.gap_ms.websocket.unwrap() >= 60);
-    assert!(run.phases_ms.detect.unwrap() >= 50 && run.phases_ms.verify.is_some(), "{:?}", run.phases_ms);
+    assert!(
+        run.phases_ms.detect.unwrap() >= 50 && run.phases_ms.verify.is_some(),
+        "{:?}",
+        run.phases_ms
+    );
     assert_eq!((run.tunnels.lost, run.tunnels.back), (6, 6));
     assert!(run.logs.is_empty(), "no client requests them");
-    assert!(run.requests.ok > 20 && run.connects.failed > 0, "{:?} {:?}", run.requests, run.connects);
-    let what: Vec<_> = run.timeline.iter().map(|entry| entry.what.as_str()).collect();
-    for line in
-        ["kill -9: node gra-1", "sbg-1 owns the address with token 1.2", "first answer from sbg-1 (1.2)"]
-    {
+    assert!(
+        run.requests.ok > 20 && run.connects.failed > 0,
+        "{:?} {:?}",
+        run.requests,
+        run.connects
+    );
+    let what: Vec<_> = run
+        .timeline
+        .iter()
+        .map(|entry| entry.what.as_str())
+        .collect();
+    for line in [
+        "kill -9: node gra-1",
+        "sbg-1 owns the address with token 1.2",
+        "first answer from sbg-1 (1.2)",
+    ] {
         assert!(what.contains(&line), "{line} is not in {what:?}");
     }
 
     let json: serde_json::Value = serde_json::from_str(&report.to_json().unwrap()).unwrap();
-    assert_eq!((&json["verdict"], &json["profile"]), (&"pass".into(), &"wan".into()));
+    assert_eq!(
+        (&json["verdict"], &json["profile"]),
+        (&"pass".into(), &"wan".into())
+    );
     for key in ["detect", "fence", "move", "announce", "verify"] {
         assert!(json["runs"][0]["phases_ms"][key].is_u64(), "{key}");
     }
-    for key in ["dual_answer_ms", "stale_epoch_writes", "split_rooms", "announced_mismatch_ms"] {
+    for key in [
+        "dual_answer_ms",
+        "stale_epoch_writes",
+        "split_rooms",
+        "announced_mismatch_ms",
+    ] {
         assert_eq!(json["audit"][key], 0, "{key}");
     }
     assert_eq!(json["audit"]["epochs_monotonic"], true);
@@ -76,14 +111,30 @@ async fn a_broken_fence_is_seen_from_outside() {
 
 #[tokio::test]
 async fn broken_limits_and_steps_are_named() {
-    let report = drill(Fence::Works, &format!("{OWNER_KILLED}[limits]\nhttp_gap = \"1ms\"\n")).await;
+    let report = drill(
+        Fence::Works,
+        &format!("{OWNER_KILLED}[limits]\nhttp_gap = \"1ms\"\n"),
+    )
+    .await;
     assert!(!report.passed());
-    let [line] = report.broken.as_slice() else { panic!("{:?}", report.broken) };
-    assert!(line.starts_with("http_gap: median ") && line.ends_with(" ms, limit 1 ms"), "{line}");
+    let [line] = report.broken.as_slice() else {
+        panic!("{:?}", report.broken)
+    };
+    assert!(
+        line.starts_with("http_gap: median ") && line.ends_with(" ms, limit 1 ms"),
+        "{line}"
+    );
     assert_eq!(report.runs[0].logs.len(), 1, "they may give a reason");
 
-    let report = drill(Fence::Works, "[[step]]\ndo.switchover = { to = \"other-site\" }\n").await;
-    assert_eq!(report.broken, ["run 1: step 1: target-healthy: no healthy upstream"]);
+    let report = drill(
+        Fence::Works,
+        "[[step]]\ndo.switchover = { to = \"other-site\" }\n",
+    )
+    .await;
+    assert_eq!(
+        report.broken,
+        ["run 1: step 1: target-healthy: no healthy upstream"]
+    );
 }
 
 #[tokio::test]
@@ -93,8 +144,19 @@ async fn a_drill_that_breaks_redis_is_refused_where_there_is_none() {
     let mut fake = FakeCluster::start(Fence::Works, folder.path().to_owned(), &block).await;
     let api = fake.clone();
     let scenario = scenario("[guards]\nstore = \"own-redis\"\n[[step]]\ndo.redis = \"flush\"\n");
-    let error = run(&scenario, &mut fake, &api, &DrillOptions::default(), &mut |_| ()).await.unwrap_err();
-    assert!(error.to_string().contains("without --redis and --embedded"), "{error}");
+    let error = run(
+        &scenario,
+        &mut fake,
+        &api,
+        &DrillOptions::default(),
+        &mut |_| (),
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        error.to_string().contains("without --redis and --embedded"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -106,9 +168,18 @@ async fn expected_refusals_pass_and_repeats_run_the_given_times() {
     let timeline = &report.runs[0].timeline;
     let count = |what: &str| timeline.iter().filter(|entry| entry.what == what).count();
     assert_eq!(count("refused: target-healthy: no healthy upstream"), 1);
-    assert_eq!((count("cut: gra from all other sites"), count("all links restored")), (3, 3));
-    let begun: Vec<_> =
-        timeline.iter().filter(|entry| entry.what.starts_with("cut:")).map(|entry| entry.at_ms).collect();
+    assert_eq!(
+        (
+            count("cut: gra from all other sites"),
+            count("all links restored")
+        ),
+        (3, 3)
+    );
+    let begun: Vec<_> = timeline
+        .iter()
+        .filter(|entry| entry.what.starts_with("cut:"))
+        .map(|entry| entry.at_ms)
+        .collect();
     // An action may be recorded late, so only its distance from the first step has a lower bound.
     assert!(begun[1] >= 100 && begun[2] >= 200, "{begun:?}");
 }
@@ -119,11 +190,17 @@ async fn a_changed_specification_is_changed_back() {
     let folder = tempfile::tempdir().unwrap();
     let mut fake = FakeCluster::start(Fence::Works, folder.path().to_owned(), &block).await;
     let api = fake.clone();
-    let changes =
-        [3, 4].map(|max| format!("[[step]]\ndo.apply = {{ policy = {{ failovers_max = {max} }} }}\n"));
-    let report = run(&scenario(&changes.join("")), &mut fake, &api, &DrillOptions::default(), &mut |_| ())
-        .await
-        .unwrap();
+    let changes = [3, 4]
+        .map(|max| format!("[[step]]\ndo.apply = {{ policy = {{ failovers_max = {max} }} }}\n"));
+    let report = run(
+        &scenario(&changes.join("")),
+        &mut fake,
+        &api,
+        &DrillOptions::default(),
+        &mut |_| (),
+    )
+    .await
+    .unwrap();
     assert_eq!(report.broken, Vec::<String>::new());
     let before = fake.0.layout.spec().policy.failovers_max;
     assert_eq!(*fake.0.applied.lock(), [3, 4, before]);

@@ -24,13 +24,19 @@ impl Disk {
     pub(crate) fn mount(at: &Path, mib: u32) -> Result<Self, LabError> {
         let name = format!("{PREFIX}{}-disk", std::process::id());
         let options = format!("size={mib}m,mode=700");
-        run("mount", &["-t", "tmpfs", "-o", &options, &name, &at.to_string_lossy()])?;
+        run(
+            "mount",
+            &["-t", "tmpfs", "-o", &options, &name, &at.to_string_lossy()],
+        )?;
         Ok(Self(at.to_owned()))
     }
 
     /// Fills all free space. Calling it again also takes space that the node has freed since, for example from its log.
     pub(crate) fn fill(&self) -> io::Result<()> {
-        let mut ballast = File::options().create(true).append(true).open(self.0.join(BALLAST))?;
+        let mut ballast = File::options()
+            .create(true)
+            .append(true)
+            .open(self.0.join(BALLAST))?;
         for piece in PIECES.map(|length| vec![0; length]) {
             loop {
                 match ballast.write_all(&piece) {

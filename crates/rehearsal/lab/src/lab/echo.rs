@@ -68,28 +68,63 @@ impl Request {
         let (ethertype, ip, kind, pseudo) = match ends {
             ProbeAddresses::V4 { from, to } => {
                 let length = IPV4_BYTES as u8 + MESSAGE_BYTES;
-                let mut ip = [0x45, 0, 0, length, 0, 0, DONT_FRAGMENT, 0, HOPS, PROTOCOL_ICMP, 0, 0];
+                let mut ip = [
+                    0x45,
+                    0,
+                    0,
+                    length,
+                    0,
+                    0,
+                    DONT_FRAGMENT,
+                    0,
+                    HOPS,
+                    PROTOCOL_ICMP,
+                    0,
+                    0,
+                ];
                 let addresses = [from.octets(), to.octets()].concat();
                 let sum = checksum(&[&ip[..], &addresses].concat()).to_be_bytes();
                 ip[10..].copy_from_slice(&sum);
-                (ETHERTYPE_IPV4, [&ip[..], &addresses].concat(), ECHO_REQUEST, Vec::new())
+                (
+                    ETHERTYPE_IPV4,
+                    [&ip[..], &addresses].concat(),
+                    ECHO_REQUEST,
+                    Vec::new(),
+                )
             }
             ProbeAddresses::V6 { from, to } => {
                 let ip = [0x60, 0, 0, 0, 0, MESSAGE_BYTES, PROTOCOL_ICMPV6, HOPS];
                 let addresses = [from.octets(), to.octets()].concat();
-                let pseudo = [&addresses[..], &[0, 0, 0, MESSAGE_BYTES, 0, 0, 0, PROTOCOL_ICMPV6]].concat();
-                (ETHERTYPE_IPV6, [&ip[..], &addresses].concat(), ECHO_REQUEST_V6, pseudo)
+                let pseudo = [
+                    &addresses[..],
+                    &[0, 0, 0, MESSAGE_BYTES, 0, 0, 0, PROTOCOL_ICMPV6],
+                ]
+                .concat();
+                (
+                    ETHERTYPE_IPV6,
+                    [&ip[..], &addresses].concat(),
+                    ECHO_REQUEST_V6,
+                    pseudo,
+                )
             }
         };
         let icmp = [kind, 0, 0, 0, 0, 0, 0, 0];
         let carried = [&mark.to_be_bytes()[..], &host.to_be_bytes(), &[0; 8]].concat();
         let frame = [&to[..], &from, &ethertype, &ip, &icmp, &carried].concat();
-        Self { frame, message: ETHERNET_BYTES + ip.len(), pseudo }
+        Self {
+            frame,
+            message: ETHERNET_BYTES + ip.len(),
+            pseudo,
+        }
     }
 
     /// Returns the frame of probe number `number`.
     pub(super) fn numbered(&mut self, number: u64) -> &[u8] {
-        let Self { frame, message, pseudo } = self;
+        let Self {
+            frame,
+            message,
+            pseudo,
+        } = self;
         let message = &mut frame[*message..];
         message[ICMP_BYTES + CARRIED_BYTES - 8..].copy_from_slice(&number.to_be_bytes());
         message[2..4].fill(0);
@@ -120,7 +155,8 @@ pub(super) fn answered(frame: &[u8], mark: u64) -> Option<(u16, u64)> {
 
 /// Returns the offset of a frame's `ICMPv6` message, if it has one without extension headers.
 fn icmpv6(frame: &[u8]) -> Option<usize> {
-    let is_ours = frame.get(12..14)? == ETHERTYPE_IPV6 && *frame.get(ETHERNET_BYTES + 6)? == PROTOCOL_ICMPV6;
+    let is_ours =
+        frame.get(12..14)? == ETHERTYPE_IPV6 && *frame.get(ETHERNET_BYTES + 6)? == PROTOCOL_ICMPV6;
     is_ours.then_some(ETHERNET_BYTES + IPV6_BYTES)
 }
 
@@ -128,7 +164,11 @@ fn icmpv6(frame: &[u8]) -> Option<usize> {
 pub(super) fn kind(frame: &[u8]) -> Option<Frame> {
     let message = icmpv6(frame).and_then(|at| frame.get(at));
     Some(if frame.get(12..14)? == ETHERTYPE_ARP {
-        match frame.get(ARP_OPERATION..ARP_OPERATION + 2)?.try_into().ok()? {
+        match frame
+            .get(ARP_OPERATION..ARP_OPERATION + 2)?
+            .try_into()
+            .ok()?
+        {
             ARP_REQUEST => Frame::ArpRequest,
             _ => Frame::ArpReply,
         }
@@ -141,7 +181,10 @@ pub(super) fn kind(frame: &[u8]) -> Option<Frame> {
 
 /// Computes the Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
-    let sum: u32 = bytes.chunks_exact(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
+    let sum: u32 = bytes
+        .chunks_exact(2)
+        .map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]))
+        .sum();
     let sum = (sum >> 16) + (sum & 0xffff);
     !((sum + (sum >> 16)) as u16)
 }
@@ -153,15 +196,23 @@ mod tests {
     const MACS: [Mac; 2] = [[2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]];
 
     fn ends() -> [ProbeAddresses; 2] {
-        let ends =
-            |from: &str, to: &str| ProbeAddresses::new(from.parse().unwrap(), to.parse().unwrap()).unwrap();
-        [ends("10.88.191.1", "10.88.0.10"), ends("fd88:0:0:1::1", "fd88::a")]
+        let ends = |from: &str, to: &str| {
+            ProbeAddresses::new(from.parse().unwrap(), to.parse().unwrap()).unwrap()
+        };
+        [
+            ends("10.88.191.1", "10.88.0.10"),
+            ends("fd88:0:0:1::1", "fd88::a"),
+        ]
     }
 
     /// Returns a host's reply to a probe.
     fn reply(request: &[u8]) -> Vec<u8> {
         let mut reply = request.to_vec();
-        let (at, kind) = if request[12] == 8 { (34, ECHO_REPLY) } else { (54, ECHO_REPLY_V6) };
+        let (at, kind) = if request[12] == 8 {
+            (34, ECHO_REPLY)
+        } else {
+            (54, ECHO_REPLY_V6)
+        };
         reply[at] = kind;
         reply
     }
@@ -186,8 +237,14 @@ mod tests {
         let mut request = Request::new(MACS, ends()[1], 7, 3);
         let frame = request.numbered(u64::MAX);
         assert_eq!(frame[12..22], [0x86, 0xdd, 0x60, 0, 0, 0, 0, 26, 58, 1]);
-        assert_eq!(frame[22..38], "fd88:0:0:1::1".parse::<Ipv6Addr>().unwrap().octets());
-        assert_eq!(frame[38..54], "fd88::a".parse::<Ipv6Addr>().unwrap().octets());
+        assert_eq!(
+            frame[22..38],
+            "fd88:0:0:1::1".parse::<Ipv6Addr>().unwrap().octets()
+        );
+        assert_eq!(
+            frame[38..54],
+            "fd88::a".parse::<Ipv6Addr>().unwrap().octets()
+        );
         let summed = [&frame[22..54], &[0, 0, 0, 26, 0, 0, 0, 58], &frame[54..]].concat();
         assert_eq!((frame[54], frame.len(), checksum(&summed)), (128, 80, 0));
     }
@@ -208,12 +265,22 @@ mod tests {
 
     #[test]
     fn frames_are_classified_by_kind() {
-        let arp = |operation| [&[0xff; 6][..], &[2; 6], &[8, 6, 0, 1, 8, 0, 6, 4, 0, operation]].concat();
+        let arp = |operation| {
+            [
+                &[0xff; 6][..],
+                &[2; 6],
+                &[8, 6, 0, 1, 8, 0, 6, 4, 0, operation],
+            ]
+            .concat()
+        };
         assert_eq!(kind(&arp(1)), Some(Frame::ArpRequest));
         assert_eq!(kind(&arp(2)), Some(Frame::ArpReply));
         assert_eq!(kind(&arp(1)[..21]), None);
         for ends in ends() {
-            assert_eq!(kind(Request::new(MACS, ends, 7, 3).numbered(1)), Some(Frame::Packet));
+            assert_eq!(
+                kind(Request::new(MACS, ends, 7, 3).numbered(1)),
+                Some(Frame::Packet)
+            );
         }
         let mut advertised = Request::new(MACS, ends()[1], 7, 3).numbered(1).to_vec();
         advertised[54] = NEIGHBOUR_ADVERTISEMENT;

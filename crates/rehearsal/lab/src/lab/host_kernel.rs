@@ -44,12 +44,22 @@ pub struct HostKernel {
 }
 
 /// Opens the kernels of all hosts of a lab that may own the floating address.
-pub fn of_owners(layout: &Layout, hosts: &[LabHost]) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
+pub fn of_owners(
+    layout: &Layout,
+    hosts: &[LabHost],
+) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
     let owners = layout.nodes.iter().filter(|node| node.kind.serves());
-    let places = owners
-        .filter_map(|node| Some((&node.name, hosts.iter().find(|host| host.name == node.name.as_str())?)));
+    let places = owners.filter_map(|node| {
+        Some((
+            &node.name,
+            hosts.iter().find(|host| host.name == node.name.as_str())?,
+        ))
+    });
     let open = |(name, place): (&NodeName, _)| {
-        Ok((name.clone(), HostKernel::open(place, &layout.floating_ip, layout.floating)?))
+        Ok((
+            name.clone(),
+            HostKernel::open(place, &layout.floating_ip, layout.floating)?,
+        ))
     };
     places.map(open).collect()
 }
@@ -67,36 +77,57 @@ impl HostKernel {
                     IpAddr::V4(_) => (open("tcp")?, open("fib_trie")?),
                     IpAddr::V6(_) => (open("tcp6")?, open("if_inet6")?),
                 };
-                Ok(Self { address, sockets, addresses, firewall: Firewall::open(&table)? })
+                Ok(Self {
+                    address,
+                    sockets,
+                    addresses,
+                    firewall: Firewall::open(&table)?,
+                })
             };
             Ok(opened())
         };
-        let failed = |source| LabError::Ask { host: host.name.clone(), source };
-        let visitor =
-            std::thread::Builder::new().name("lab-visit".to_owned()).spawn(visit).map_err(failed)?;
-        let opened = visitor
-            .join()
-            .map_err(|_| failed(io::Error::other("the thread in the host's namespace panicked")))?;
+        let failed = |source| LabError::Ask {
+            host: host.name.clone(),
+            source,
+        };
+        let visitor = std::thread::Builder::new()
+            .name("lab-visit".to_owned())
+            .spawn(visit)
+            .map_err(failed)?;
+        let opened = visitor.join().map_err(|_| {
+            failed(io::Error::other(
+                "the thread in the host's namespace panicked",
+            ))
+        })?;
         opened?.map_err(failed)
     }
 
     /// Returns the address's current state. Cheap enough to call every few milliseconds.
     pub fn address_state(&mut self) -> io::Result<HostAddressState> {
         let gate = self.firewall.gate()?;
-        Ok(HostAddressState { present: self.is_present()?, gate, listening: None })
+        Ok(HostAddressState {
+            present: self.is_present()?,
+            gate,
+            listening: None,
+        })
     }
 
     /// Returns the address's state, including whether a socket listens. For that the kernel walks the socket
     /// table of all hosts, which takes longer than the rest of the query.
     pub fn address_state_with_listener(&mut self) -> io::Result<HostAddressState> {
         let seen = self.address_state()?;
-        Ok(HostAddressState { listening: Some(self.is_listening()?), ..seen })
+        Ok(HostAddressState {
+            listening: Some(self.is_listening()?),
+            ..seen
+        })
     }
 
     fn is_present(&mut self) -> io::Result<bool> {
         self.addresses.rewind()?;
         let mut addresses = String::new();
-        (&self.addresses).take(ADDRESSES_BYTES_MAX).read_to_string(&mut addresses)?;
+        (&self.addresses)
+            .take(ADDRESSES_BYTES_MAX)
+            .read_to_string(&mut addresses)?;
         Ok(match self.address.ip() {
             IpAddr::V4(ip) => is_local(&addresses, ip),
             IpAddr::V6(ip) => is_on_an_interface(&addresses, ip),
@@ -115,7 +146,11 @@ fn is_local(routes: &str, address: Ipv4Addr) -> bool {
     let leaf = format!("|-- {address}");
     let mut lines = routes.lines().map(str::trim);
     while lines.by_ref().any(|line| line == leaf) {
-        if lines.clone().take_while(|line| line.starts_with('/')).any(|line| line == "/32 host LOCAL") {
+        if lines
+            .clone()
+            .take_while(|line| line.starts_with('/'))
+            .any(|line| line == "/32 host LOCAL")
+        {
             return true;
         }
     }
@@ -125,7 +160,9 @@ fn is_local(routes: &str, address: Ipv4Addr) -> bool {
 /// Whether an address is local according to `/proc/net/if_inet6`. There, each line starts with an address as 32 hex digits.
 fn is_on_an_interface(addresses: &str, address: Ipv6Addr) -> bool {
     let wanted = format!("{:032x}", address.to_bits());
-    addresses.lines().any(|line| line.split_whitespace().next() == Some(&wanted))
+    addresses
+        .lines()
+        .any(|line| line.split_whitespace().next() == Some(&wanted))
 }
 
 /// A netlink connection to one host's packet filter.
@@ -155,8 +192,10 @@ impl Firewall {
         };
         let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, 0, 0);
         let question = NetfilterMessage::new(header, NfTablesMessage::GetSetElement(elements));
-        let mut message =
-            NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(question));
+        let mut message = NetlinkMessage::new(
+            NetlinkHeader::default(),
+            NetlinkPayload::InnerMessage(question),
+        );
         message.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
         message.finalize();
         let mut question = vec![0; message.buffer_len()];
@@ -188,7 +227,8 @@ impl Firewall {
         while let Some(datagram) = self.receive()? {
             let mut rest = &datagram[..];
             while !rest.is_empty() {
-                let message = NetlinkMessage::<NetfilterMessage>::deserialize(rest).map_err(invalid)?;
+                let message =
+                    NetlinkMessage::<NetfilterMessage>::deserialize(rest).map_err(invalid)?;
                 let length = (message.header.length as usize).next_multiple_of(ALIGNMENT);
                 rest = rest.get(length..).unwrap_or_default();
                 is_whole &= message.header.flags & NLM_F_DUMP_INTR == 0;
@@ -225,9 +265,9 @@ fn has_element(message: NetfilterMessage) -> bool {
     let NetfilterMessageInner::NfTables(NfTablesMessage::NewSetElement(set)) = message.inner else {
         return false;
     };
-    set.attributes
-        .iter()
-        .any(|attribute| matches!(attribute, SetElementList::Elements(elements) if !elements.is_empty()))
+    set.attributes.iter().any(
+        |attribute| matches!(attribute, SetElementList::Elements(elements) if !elements.is_empty()),
+    )
 }
 
 fn invalid(error: impl std::fmt::Display) -> io::Error {
@@ -258,7 +298,15 @@ mod tests {
     fn local_ipv4_addresses_are_recognised() {
         let is = |address: &str| is_local(ROUTES, address.parse().unwrap());
         assert_eq!([is("10.88.0.10"), is("10.88.1.1")], [true, true]);
-        assert_eq!([is("10.88.0.1"), is("10.88.0.0"), is("10.88.255.255"), is("10.88.2.1")], [false; 4]);
+        assert_eq!(
+            [
+                is("10.88.0.1"),
+                is("10.88.0.0"),
+                is("10.88.255.255"),
+                is("10.88.2.1")
+            ],
+            [false; 4]
+        );
         assert!(!is_local("", "10.88.0.10".parse().unwrap()));
     }
 
@@ -267,13 +315,20 @@ mod tests {
         let addresses = "fd88000000000000000000000001000a 02 40 00 80     eth0\n\
                          fe80000000000000001122fffe334455 02 40 20 80     eth0\n";
         let is = |address: &str| is_on_an_interface(addresses, address.parse().unwrap());
-        assert_eq!([is("fd88::1:a"), is("fe80::11:22ff:fe33:4455")], [true, true]);
+        assert_eq!(
+            [is("fd88::1:a"), is("fe80::11:22ff:fe33:4455")],
+            [true, true]
+        );
         assert_eq!([is("fd88::a"), is("::"), is("fd88::1:1")], [false; 3]);
     }
 
     #[test]
     fn a_blocked_or_absent_address_does_not_answer() {
-        let holding = |present, gate| HostAddressState { present, gate, listening: None };
+        let holding = |present, gate| HostAddressState {
+            present,
+            gate,
+            listening: None,
+        };
         assert!(
             holding(true, FirewallState::Unblocked).answers()
                 && holding(true, FirewallState::Missing).answers()

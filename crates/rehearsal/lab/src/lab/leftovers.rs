@@ -32,7 +32,9 @@ pub fn remove_leftovers() {
 
 /// Whether this name belongs to a resource of a lab whose process has exited.
 fn is_left(name: &str) -> bool {
-    let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse().ok());
+    let pid = name
+        .strip_prefix(PREFIX)
+        .and_then(|rest| rest.split('-').next()?.parse().ok());
     pid.is_some_and(|pid| ProcessIdentity::of(pid).is_none())
 }
 
@@ -73,19 +75,28 @@ fn kill(pid: u32, namespaces: &[String]) {
 /// Returns the PIDs of the running processes in these namespaces.
 pub fn processes_in(namespaces: &[String]) -> BTreeSet<u32> {
     let places = places(namespaces);
-    let Ok(processes) = fs::read_dir("/proc") else { return BTreeSet::new() };
+    let Ok(processes) = fs::read_dir("/proc") else {
+        return BTreeSet::new();
+    };
     let numbers = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    numbers.filter(|pid| is_in(*pid, &places) && ProcessIdentity::of(*pid).is_some()).collect()
+    numbers
+        .filter(|pid| is_in(*pid, &places) && ProcessIdentity::of(*pid).is_some())
+        .collect()
 }
 
 /// Returns the namespace among these that this process is in, if any.
 pub fn own_namespace(namespaces: &[String]) -> Option<&String> {
     let own = identity(Path::new("/proc/self/ns/net"))?;
-    namespaces.iter().find(|name| identity(&Path::new(NAMES).join(name)) == Some(own))
+    namespaces
+        .iter()
+        .find(|name| identity(&Path::new(NAMES).join(name)) == Some(own))
 }
 
 fn places(namespaces: &[String]) -> BTreeSet<(u64, u64)> {
-    namespaces.iter().filter_map(|name| identity(&Path::new(NAMES).join(name))).collect()
+    namespaces
+        .iter()
+        .filter_map(|name| identity(&Path::new(NAMES).join(name)))
+        .collect()
 }
 
 fn is_in(pid: u32, places: &BTreeSet<(u64, u64)>) -> bool {

@@ -47,14 +47,19 @@ impl Links {
         sites: &[SiteName],
         networks: Vec<Vec<String>>,
     ) -> Result<Self, LabError> {
-        let pairs = sites.iter().flat_map(|from| sites.iter().map(move |to| (from, to)));
+        let pairs = sites
+            .iter()
+            .flat_map(|from| sites.iter().map(move |to| (from, to)));
         let directions: BTreeMap<_, _> = pairs
             .filter(|(from, to)| from != to)
             .map(|(from, to)| ((from.clone(), to.clone()), Arc::<Direction>::default()))
             .collect();
-        let way = |from: &SiteName, to: &SiteName| directions.get(&(from.clone(), to.clone())).cloned();
-        let ways: Vec<Vec<_>> =
-            sites.iter().map(|from| sites.iter().map(|to| way(from, to)).collect()).collect();
+        let way =
+            |from: &SiteName, to: &SiteName| directions.get(&(from.clone(), to.clone())).cloned();
+        let ways: Vec<Vec<_>> = sites
+            .iter()
+            .map(|from| sites.iter().map(|to| way(from, to)).collect())
+            .collect();
         let (stop, stopped) = oneshot::channel();
         let (ready_sender, ready_receiver) = threads::sync_channel(1);
         let ended = Arc::<OnceLock<String>>::default();
@@ -69,10 +74,19 @@ impl Links {
             }
             Err(error) => drop(ready_sender.send(Err(error))),
         };
-        let thread = std::thread::Builder::new().name("lab-links".to_owned()).spawn(run);
+        let thread = std::thread::Builder::new()
+            .name("lab-links".to_owned())
+            .spawn(run);
         let thread = thread.map_err(|error| LabError::Link(error.to_string()))?;
-        ready_receiver.recv().unwrap_or_else(|_| Err(LabError::Link("the link thread exited".to_owned())))?;
-        Ok(Self { directions, ended, stop: Some(stop), thread: Some(thread) })
+        ready_receiver
+            .recv()
+            .unwrap_or_else(|_| Err(LabError::Link("the link thread exited".to_owned())))?;
+        Ok(Self {
+            directions,
+            ended,
+            stop: Some(stop),
+            thread: Some(thread),
+        })
     }
 
     /// Returns the reason why forwarding has stopped, if it has.
@@ -82,7 +96,10 @@ impl Links {
 
     /// Returns the number of bytes that all directions have carried.
     pub(super) fn bytes(&self) -> u64 {
-        self.directions.values().map(|direction| direction.bytes()).sum()
+        self.directions
+            .values()
+            .map(|direction| direction.bytes())
+            .sum()
     }
 
     /// Returns the direction from one site to another.
@@ -90,8 +107,14 @@ impl Links {
         if let Some(why) = self.ended.get() {
             return Err(LabError::Link(why.clone()));
         }
-        let direction = self.directions.get(&(from.clone(), to.clone())).map(Arc::as_ref);
-        direction.ok_or_else(|| LabError::NoLink { from: from.clone(), to: to.clone() })
+        let direction = self
+            .directions
+            .get(&(from.clone(), to.clone()))
+            .map(Arc::as_ref);
+        direction.ok_or_else(|| LabError::NoLink {
+            from: from.clone(),
+            to: to.clone(),
+        })
     }
 }
 
@@ -112,7 +135,9 @@ fn open(
     enter(namespace)?;
     // Lease renewals cross these links, and must not wait for the clients of a drill.
     twinsite_scheduling::raise_thread_priority();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
     let runtime = runtime.map_err(|error| LabError::Link(error.to_string()))?;
     let entered = runtime.enter();
     let tap = |name: &String| {
@@ -125,8 +150,15 @@ fn open(
     };
     let forwarders = networks.iter().map(|names| {
         let taps = names.iter().map(tap).collect::<Result<Vec<_>, _>>()?;
-        let ways = ways.iter().take(taps.len()).map(|from| from.iter().take(taps.len()).cloned().collect());
-        Ok(FrameForwarder { ways: ways.collect(), taps, learned: Arc::default() })
+        let ways = ways
+            .iter()
+            .take(taps.len())
+            .map(|from| from.iter().take(taps.len()).cloned().collect());
+        Ok(FrameForwarder {
+            ways: ways.collect(),
+            taps,
+            learned: Arc::default(),
+        })
     });
     let forwarders = forwarders.collect::<Result<_, LabError>>()?;
     drop(entered);
@@ -156,7 +188,11 @@ impl FrameForwarder {
                 let Some(direction) = direction else { continue };
                 let (queue, queued) = mpsc::channel(UNDER_WAY_MAX);
                 tasks.spawn(deliver(queued, Arc::clone(&self.taps[to])));
-                open.push(OutboundLink { direction: Arc::clone(direction), to, queue });
+                open.push(OutboundLink {
+                    direction: Arc::clone(direction),
+                    to,
+                    queue,
+                });
             }
             tasks.spawn(forward_frames(
                 place,
@@ -169,7 +205,10 @@ impl FrameForwarder {
 }
 
 /// Forwards frames until stopped. Returns the reason if it fails before that.
-async fn forward(forwarders: Vec<FrameForwarder>, stopped: oneshot::Receiver<()>) -> Option<String> {
+async fn forward(
+    forwarders: Vec<FrameForwarder>,
+    stopped: oneshot::Receiver<()>,
+) -> Option<String> {
     let mut tasks = JoinSet::new();
     for forwarder in &forwarders {
         forwarder.spawn(&mut tasks);
@@ -197,7 +236,9 @@ async fn forward_frames(
         consume_budget().await;
         let length = tap.recv(&mut buffer).await?;
         let frame = &buffer[..length];
-        let Some((to, by)) = addresses(frame) else { continue };
+        let Some((to, by)) = addresses(frame) else {
+            continue;
+        };
         let place = {
             let mut learned = learned.lock();
             if learned.len() >= LEARNED_MAX {
@@ -208,7 +249,10 @@ async fn forward_frames(
             learned.get(&to).copied().filter(|_| to[0] & 1 == 0)
         };
         let now = Instant::now();
-        for way in ways.iter().filter(|way| place.is_none_or(|place| place == way.to)) {
+        for way in ways
+            .iter()
+            .filter(|way| place.is_none_or(|place| place == way.to))
+        {
             if let Some(arrival) = way.direction.packet(now, frame.len()) {
                 // A full queue drops the frame, as a real link does.
                 drop(way.queue.try_send((arrival, frame.to_vec())));

@@ -35,7 +35,8 @@ pub struct LabHost {
 
 /// Returns the hosts of this process's lab for a layout. The clients' host is last.
 pub fn places(layout: &Layout) -> Vec<LabHost> {
-    let hosts = members(layout).map(|(name, site, ip)| (name, Some(site), layout.public_address(ip)));
+    let hosts =
+        members(layout).map(|(name, site, ip)| (name, Some(site), layout.public_address(ip)));
     let all = hosts.chain([(CLIENTS, None, layout.gateway().ip)]);
     let place = |(name, site, address): (&str, Option<&SiteName>, _)| LabHost {
         name: name.to_owned(),
@@ -48,10 +49,18 @@ pub fn places(layout: &Layout) -> Vec<LabHost> {
 
 /// Returns the name, site and private address of every host except the clients'.
 pub(super) fn members(layout: &Layout) -> impl Iterator<Item = (&str, &SiteName, IpAddr)> {
-    let nodes = layout.nodes.iter().map(|node| (node.name.as_str(), &node.site, node.ip));
+    let nodes = layout
+        .nodes
+        .iter()
+        .map(|node| (node.name.as_str(), &node.site, node.ip));
     let instances = layout.instances.iter().filter(|one| one.beside.is_none());
     let instances = instances.map(|one| (one.name.as_str(), &one.site, one.address.ip()));
-    nodes.chain(instances).chain(layout.sites.last().map(|site| (REDIS, site, layout.redis().ip())))
+    nodes.chain(instances).chain(
+        layout
+            .sites
+            .last()
+            .map(|site| (REDIS, site, layout.redis().ip())),
+    )
 }
 
 /// A host's namespace, in the lab of this process.
@@ -63,7 +72,10 @@ pub(super) fn namespace(host: &str) -> String {
 pub fn on_host(host: &str, command: &tokio::process::Command) -> tokio::process::Command {
     let command = command.as_std();
     let mut there = tokio::process::Command::new("ip");
-    there.args(["netns", "exec", &namespace(host)]).arg(command.get_program()).args(command.get_args());
+    there
+        .args(["netns", "exec", &namespace(host)])
+        .arg(command.get_program())
+        .args(command.get_args());
     // With `LOCALDOMAIN`, glibc bypasses this machine's nscd. No host of a lab reaches this machine's proxy.
     there.env("LOCALDOMAIN", DOMAIN).env("NO_PROXY", "*");
     if let Some(folder) = command.get_current_dir() {

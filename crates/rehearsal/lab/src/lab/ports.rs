@@ -26,7 +26,10 @@ impl HostFaults {
         let is_up = |segment: &Segment| {
             *segment == Segment::Private || !self.partial.contains(&NetworkFault::NoCarrier)
         };
-        Segment::ALL.into_iter().filter(is_up).map(move |segment| segment.port(place))
+        Segment::ALL
+            .into_iter()
+            .filter(is_up)
+            .map(move |segment| segment.port(place))
     }
 }
 
@@ -86,7 +89,10 @@ impl LabNetwork {
     }
 
     fn faults_of(&self, host: &str) -> HostFaults {
-        self.place(host).ok().and_then(|place| self.faults().get(&place).cloned()).unwrap_or_default()
+        self.place(host)
+            .ok()
+            .and_then(|place| self.faults().get(&place).cloned())
+            .unwrap_or_default()
     }
 
     fn faults(&self) -> MutexGuard<'_, BTreeMap<usize, HostFaults>> {
@@ -94,14 +100,23 @@ impl LabNetwork {
     }
 
     fn place(&self, host: &str) -> Result<usize, LabError> {
-        let place = self.hosts.iter().position(|known| known.name == host && known.site.is_some());
+        let place = self
+            .hosts
+            .iter()
+            .position(|known| known.name == host && known.site.is_some());
         place.ok_or_else(|| LabError::NoHost(host.to_owned()))
     }
 
     fn set_ports(&self, ports: impl Iterator<Item = String>, state: &str) -> Result<(), LabError> {
         // Use `bridge`, because `ip link set ... type bridge_slave state` is silently ignored.
-        let commands: Vec<_> = ports.map(|port| format!("link set dev {port} state {state}")).collect();
-        feed("bridge", &["-netns", &self.clients(), "-batch", "-"], &commands.join("\n"))
+        let commands: Vec<_> = ports
+            .map(|port| format!("link set dev {port} state {state}"))
+            .collect();
+        feed(
+            "bridge",
+            &["-netns", &self.clients(), "-batch", "-"],
+            &commands.join("\n"),
+        )
     }
 
     fn set_fault(&self, place: usize, fault: NetworkFault, is_on: bool) -> Result<(), LabError> {
@@ -111,13 +126,18 @@ impl LabNetwork {
         let (segment, dropped) = match fault {
             NetworkFault::NoCarrier => {
                 let state = if is_on { "down" } else { "up" };
-                return batch(&self.clients(), &[format!("link set {} {state}", public.port(place))]);
+                return batch(
+                    &self.clients(),
+                    &[format!("link set {} {state}", public.port(place))],
+                );
             }
             NetworkFault::NoDefaultRoute => {
                 let host = &self.hosts[place];
                 let gateway = host.site.iter().map(|site| self.layout.gateway_of(site).ip);
                 let verb = if is_on { "delete" } else { "replace" };
-                let commands: Vec<_> = gateway.map(|gateway| default_route(verb, gateway)).collect();
+                let commands: Vec<_> = gateway
+                    .map(|gateway| default_route(verb, gateway))
+                    .collect();
                 return batch(&host.namespace, &commands);
             }
             NetworkFault::DeadUplink => (public, vec![String::new()]),
@@ -125,17 +145,36 @@ impl LabNetwork {
                 let to_router = format!("ether daddr {GATEWAY_HARDWARE}");
                 // Only neighbour discovery has a hop limit of 255.
                 let packets = ["meta protocol ip", "ip6 hoplimit != 255"];
-                (public, packets.map(|packets| format!("{to_router} {packets}")).into())
+                (
+                    public,
+                    packets
+                        .map(|packets| format!("{to_router} {packets}"))
+                        .into(),
+                )
             }
             NetworkFault::PublicBlackHole => (public, vec![large]),
             NetworkFault::LightLoss => (public, vec![loss(1)]),
             NetworkFault::HeavyLoss => (public, vec![loss(40)]),
-            NetworkFault::PeerBlackHole => {
-                (private, ["sport", "dport"].map(|end| format!("tcp {end} {PEER_PORT} {large}")).into())
-            }
+            NetworkFault::PeerBlackHole => (
+                private,
+                ["sport", "dport"]
+                    .map(|end| format!("tcp {end} {PEER_PORT} {large}"))
+                    .into(),
+            ),
             NetworkFault::NoUpstreams => {
-                let ports: BTreeSet<_> = self.layout.instances.iter().map(|one| one.address.port()).collect();
-                (private, ports.iter().map(|port| format!("tcp dport {port}")).collect())
+                let ports: BTreeSet<_> = self
+                    .layout
+                    .instances
+                    .iter()
+                    .map(|one| one.address.port())
+                    .collect();
+                (
+                    private,
+                    ports
+                        .iter()
+                        .map(|port| format!("tcp dport {port}"))
+                        .collect(),
+                )
             }
             NetworkFault::SilentResolver => (private, vec!["udp dport 53".to_owned()]),
         };
@@ -148,16 +187,31 @@ impl LabNetwork {
             format!("delete table {table}")
         };
         require_nft()?;
-        feed("ip", &["netns", "exec", &self.clients(), "nft", &script], "")
+        feed(
+            "ip",
+            &["netns", "exec", &self.clients(), "nft", &script],
+            "",
+        )
     }
 
     /// Returns the script for a table that drops the matching frames at a bridge port, in both directions.
-    fn drop_rules(&self, table: &str, port: &str, dropped: &[String], spares_prober: bool) -> String {
+    fn drop_rules(
+        &self,
+        table: &str,
+        port: &str,
+        dropped: &[String],
+        spares_prober: bool,
+    ) -> String {
         let prober = self.layout.prober_address();
         let family = if prober.is_ipv4() { "ip" } else { "ip6" };
         let mut script = vec![format!("add table {table}")];
-        for (hook, side, end) in [("prerouting", "iifname", "daddr"), ("postrouting", "oifname", "saddr")] {
-            script.push(format!("add chain {table} {hook} {{ type filter hook {hook} priority 0; }}"));
+        for (hook, side, end) in [
+            ("prerouting", "iifname", "daddr"),
+            ("postrouting", "oifname", "saddr"),
+        ] {
+            script.push(format!(
+                "add chain {table} {hook} {{ type filter hook {hook} priority 0; }}"
+            ));
             let rule = format!("add rule {table} {hook} {side} {port}");
             script.extend(spares_prober.then(|| format!("{rule} {family} {end} {prober} accept")));
             script.extend(dropped.iter().map(|frames| format!("{rule} {frames} drop")));

@@ -62,19 +62,31 @@ impl Prober {
         let failed = |problem: String| LabError::Prober(problem);
         let floating = layout.floating.ip();
         let ends = ProbeAddresses::new(layout.prober_address(), floating);
-        let ends = ends.ok_or_else(|| failed("the prober's address is of another family".to_owned()))?;
+        let ends =
+            ends.ok_or_else(|| failed("the prober's address is of another family".to_owned()))?;
         let nodes = layout.nodes.iter().filter(|node| node.kind.serves());
         let places: Vec<_> = nodes
             .map(|node| ProbedHost {
                 host: node.name.clone(),
-                site: layout.sites.iter().position(|site| *site == node.site).unwrap_or_default(),
+                site: layout
+                    .sites
+                    .iter()
+                    .position(|site| *site == node.site)
+                    .unwrap_or_default(),
                 namespace: namespace(node.name.as_str()),
             })
             .collect();
-        let heard = places.iter().map(|place| (place.host.clone(), AtomicU64::default())).collect();
+        let heard = places
+            .iter()
+            .map(|place| (place.host.clone(), AtomicU64::default()))
+            .collect();
         let (heard, began) = (Arc::new(heard), Instant::now());
         let stop = Arc::<AtomicBool>::default();
-        let network = Network { floating, ends, sites: layout.sites.len() };
+        let network = Network {
+            floating,
+            ends,
+            sites: layout.sites.len(),
+        };
         let clients = namespace(CLIENTS);
         let (ready_sender, ready_receiver) = mpsc::sync_channel(1);
         let (stopped, hears) = (Arc::clone(&stop), Arc::clone(&heard));
@@ -91,17 +103,29 @@ impl Prober {
                 }
             }
         };
-        let thread = thread::Builder::new().name("lab-prober".to_owned()).spawn(run);
+        let thread = thread::Builder::new()
+            .name("lab-prober".to_owned())
+            .spawn(run);
         let thread = thread.map_err(|error| failed(error.to_string()))?;
-        ready_receiver.recv().unwrap_or_else(|_| Err(failed("the prober thread exited".to_owned())))?;
-        Ok(Self { began, heard, stop, thread: Some(thread) })
+        ready_receiver
+            .recv()
+            .unwrap_or_else(|_| Err(failed("the prober thread exited".to_owned())))?;
+        Ok(Self {
+            began,
+            heard,
+            stop,
+            thread: Some(thread),
+        })
     }
 
     /// Returns the hosts that replied within the last `timeout`.
     pub fn answering(&self, timeout: Duration) -> Vec<NodeName> {
         let now = micros(self.began.elapsed());
         let recent = |at: u64| at != 0 && now.saturating_sub(at) <= micros(timeout);
-        let heard = self.heard.iter().filter(|(_, at)| recent(at.load(Ordering::Relaxed)));
+        let heard = self
+            .heard
+            .iter()
+            .filter(|(_, at)| recent(at.load(Ordering::Relaxed)));
         heard.map(|(host, _)| host.clone()).collect()
     }
 
@@ -199,7 +223,11 @@ impl ProbeLoop {
         let mut macs = Vec::new();
         for place in &places {
             enter(&place.namespace)?;
-            macs.push(interface(INTERFACE).and_then(|interface| mac(&interface)).map_err(failed)?);
+            macs.push(
+                interface(INTERFACE)
+                    .and_then(|interface| mac(&interface))
+                    .map_err(failed)?,
+            );
         }
         enter(clients)?;
         let bridge = interface(Segment::Public.bridge()).map_err(failed)?;
@@ -209,21 +237,36 @@ impl ProbeLoop {
         let ears = (0..network.sites).flat_map(|site| kinds.map(|heard| (site, heard)));
         let ears = ears.map(|(site, heard)| {
             let filter = sent_by(network.floating, heard);
-            let socket = packet_socket(&interface(&Segment::Public.site_bridge(site))?, true, &filter)?;
+            let socket = packet_socket(
+                &interface(&Segment::Public.site_bridge(site))?,
+                true,
+                &filter,
+            )?;
             Ok(ProbeSocket { site, socket })
         });
         let ears = ears.collect::<io::Result<Vec<_>>>().map_err(failed)?;
         let mark = fastrand::u64(..);
         // If this fails, probes are further apart on a busy machine, which the report shows.
         rustix::process::setpriority_process(None, NICE).ok();
-        let targets = places.into_iter().zip(macs).enumerate().map(|(number, (place, mac))| Target {
-            mac,
-            site: place.site,
-            request: Request::new([own, mac], network.ends, mark, number as u16),
-            pending: VecDeque::new(),
-            log: HostProbeLog::new(place.host),
-        });
-        Ok(Self { out, ears, mark, targets: targets.collect(), heard, began })
+        let targets = places
+            .into_iter()
+            .zip(macs)
+            .enumerate()
+            .map(|(number, (place, mac))| Target {
+                mac,
+                site: place.site,
+                request: Request::new([own, mac], network.ends, mark, number as u16),
+                pending: VecDeque::new(),
+                log: HostProbeLog::new(place.host),
+            });
+        Ok(Self {
+            out,
+            ears,
+            mark,
+            targets: targets.collect(),
+            heard,
+            began,
+        })
     }
 
     fn run(mut self, every: Duration, stopped: &AtomicBool) -> io::Result<ProbeRecording> {
@@ -250,7 +293,12 @@ impl ProbeLoop {
         }
         self.settle(Some(Instant::now()));
         let hosts = self.targets.into_iter().map(|target| target.log).collect();
-        Ok(ProbeRecording { hosts, rounds, between, apart })
+        Ok(ProbeRecording {
+            hosts,
+            rounds,
+            between,
+            apart,
+        })
     }
 
     fn send_probes(&mut self, number: u64) -> io::Result<()> {
@@ -258,7 +306,13 @@ impl ProbeLoop {
             let sent = Instant::now();
             match (&self.out).write(target.request.numbered(number)) {
                 Ok(_) => {
-                    target.pending.push_back(PendingProbe { number, probe: Probe { sent, answered: None } });
+                    target.pending.push_back(PendingProbe {
+                        number,
+                        probe: Probe {
+                            sent,
+                            answered: None,
+                        },
+                    });
                 }
                 // The probe was not sent, so no reply is expected.
                 Err(error) if is_transient(&error) => {}
@@ -272,7 +326,8 @@ impl ProbeLoop {
     fn settle(&mut self, before: Option<Instant>) {
         for target in &mut self.targets {
             let settled = |pending: &PendingProbe| {
-                pending.probe.answered.is_some() || before.is_some_and(|before| pending.probe.sent <= before)
+                pending.probe.answered.is_some()
+                    || before.is_some_and(|before| pending.probe.sent <= before)
             };
             while let Some(pending) = target.pending.front().copied().filter(settled) {
                 target.log.probe(pending.probe);
@@ -284,9 +339,15 @@ impl ProbeLoop {
     /// Waits for frames until `until`, and processes those that arrive.
     fn listen(&mut self, until: Instant) -> io::Result<()> {
         let left = until.saturating_duration_since(Instant::now());
-        let timeout = Timespec { tv_sec: left.as_secs().cast_signed(), tv_nsec: left.subsec_nanos().into() };
-        let mut waits: Vec<_> =
-            self.ears.iter().map(|probe_socket| PollFd::new(&probe_socket.socket, PollFlags::IN)).collect();
+        let timeout = Timespec {
+            tv_sec: left.as_secs().cast_signed(),
+            tv_nsec: left.subsec_nanos().into(),
+        };
+        let mut waits: Vec<_> = self
+            .ears
+            .iter()
+            .map(|probe_socket| PollFd::new(&probe_socket.socket, PollFlags::IN))
+            .collect();
         match poll(&mut waits, Some(&timeout)) {
             Ok(0) | Err(Errno::INTR) => return Ok(()),
             Ok(_) => {}
@@ -313,15 +374,22 @@ impl ProbeLoop {
         let by = frame.get(6..12);
         // Ignore frames from another site, because they were already captured there.
         let here = |target: &Target| target.site == site && by == Some(&target.mac[..]);
-        let Some(host) = self.targets.iter().position(here) else { return };
+        let Some(host) = self.targets.iter().position(here) else {
+            return;
+        };
         let target = &mut self.targets[host];
         match answered(frame, self.mark) {
             Some((probed_host, number)) if usize::from(probed_host) == host => {
-                let place = target.pending.binary_search_by_key(&number, |pending| pending.number);
+                let place = target
+                    .pending
+                    .binary_search_by_key(&number, |pending| pending.number);
                 if let Some(pending) = place.ok().and_then(|place| target.pending.get_mut(place)) {
                     pending.probe.answered.get_or_insert(now);
                 }
-                self.heard[host].1.store(micros(now.duration_since(self.began)).max(1), Ordering::Relaxed);
+                self.heard[host].1.store(
+                    micros(now.duration_since(self.began)).max(1),
+                    Ordering::Relaxed,
+                );
             }
             // A reply to another host's probe is impossible, because probes are not forwarded. It would count
             // as a frame with the address too.
@@ -343,7 +411,12 @@ fn is_transient(error: &io::Error) -> bool {
 fn interface(name: &str) -> io::Result<NetworkInterface> {
     let all = pnet_datalink::interfaces();
     let found = all.into_iter().find(|interface| interface.name == name);
-    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("there is no interface {name}")))
+    found.ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("there is no interface {name}"),
+        )
+    })
 }
 
 fn mac(interface: &NetworkInterface) -> io::Result<Mac> {
@@ -364,10 +437,17 @@ fn packet_socket(
     socket.set_recv_buffer_size(RECEIVE_BYTES)?;
     // The library binds a copy of the descriptor and closes it.
     let copy = socket.try_clone()?.into_raw_fd();
-    let config =
-        Config { channel_type: ChannelType::Layer2, promiscuous, socket_fd: Some(copy), ..Config::default() };
+    let config = Config {
+        channel_type: ChannelType::Layer2,
+        promiscuous,
+        socket_fd: Some(copy),
+        ..Config::default()
+    };
     match pnet_datalink::channel(interface, config)? {
         Channel::Ethernet(..) => Ok(socket),
-        _ => Err(io::Error::other(format!("{} has no link layer", interface.name))),
+        _ => Err(io::Error::other(format!(
+            "{} has no link layer",
+            interface.name
+        ))),
     }
 }

@@ -34,18 +34,28 @@ pub(super) struct Resolver {
 
 impl Resolver {
     /// Starts the server in the clients' namespace, and makes it the only resolver of these hosts.
-    pub(super) fn start(layout: &Layout, clients: String, hosts: &[LabHost]) -> Result<Self, LabError> {
+    pub(super) fn start(
+        layout: &Layout,
+        clients: String,
+        hosts: &[LabHost],
+    ) -> Result<Self, LabError> {
         let address = layout.operator();
         for host in hosts {
             let folder = files_of(&host.namespace);
-            write_files(&folder, address).map_err(|source| LabError::ResolverFiles { folder, source })?;
+            write_files(&folder, address)
+                .map_err(|source| LabError::ResolverFiles { folder, source })?;
         }
-        let zone: Zone =
-            layout.instances.iter().map(|one| (Layout::host_name(one), one.address.ip())).collect();
+        let zone: Zone = layout
+            .instances
+            .iter()
+            .map(|one| (Layout::host_name(one), one.address.ip()))
+            .collect();
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
         let (ready_sender, ready_receiver) = mpsc::sync_channel(1);
-        let run = move || match enter(&clients).and_then(|()| listen(address).map_err(LabError::Resolver)) {
+        let run = move || match enter(&clients)
+            .and_then(|()| listen(address).map_err(LabError::Resolver))
+        {
             Ok(socket) => {
                 drop(ready_sender.send(Ok(())));
                 // A lookup counts towards a probe's timeout, so it must not wait for the clients of a drill.
@@ -54,8 +64,13 @@ impl Resolver {
             }
             Err(error) => drop(ready_sender.send(Err(error))),
         };
-        thread::Builder::new().name("lab-resolver".to_owned()).spawn(run).map_err(LabError::Resolver)?;
-        ready_receiver.recv().map_err(|error| LabError::Resolver(io::Error::other(error)))??;
+        thread::Builder::new()
+            .name("lab-resolver".to_owned())
+            .spawn(run)
+            .map_err(LabError::Resolver)?;
+        ready_receiver
+            .recv()
+            .map_err(|error| LabError::Resolver(io::Error::other(error)))??;
         Ok(Self { stop })
     }
 }
@@ -68,11 +83,23 @@ impl Drop for Resolver {
 
 fn write_files(folder: &Path, server: IpAddr) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    fs::write(folder.join("resolv.conf"), format!("nameserver {server}\nsearch {DOMAIN}\n"))?;
+    fs::write(
+        folder.join("resolv.conf"),
+        format!("nameserver {server}\nsearch {DOMAIN}\n"),
+    )?;
     // Other sources, such as systemd-resolved, would send the lab's queries to this machine's resolver.
-    let Ok(usual) = fs::read_to_string("/etc/nsswitch.conf") else { return Ok(()) };
-    let kept = usual.lines().filter(|line| !line.trim_start().starts_with("hosts:"));
-    fs::write(folder.join("nsswitch.conf"), kept.chain(["hosts: files dns\n"]).collect::<Vec<_>>().join("\n"))
+    let Ok(usual) = fs::read_to_string("/etc/nsswitch.conf") else {
+        return Ok(());
+    };
+    let kept = usual
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("hosts:"));
+    fs::write(
+        folder.join("nsswitch.conf"),
+        kept.chain(["hosts: files dns\n"])
+            .collect::<Vec<_>>()
+            .join("\n"),
+    )
 }
 
 /// Returns the folder with a namespace's own files.
@@ -100,8 +127,12 @@ fn serve(socket: &UdpSocket, zone: &Zone, stopped: &AtomicBool) {
 
 /// Returns the response to a query with one question, or `None` for any other message.
 fn respond(query: &[u8], zone: &Zone) -> Option<Vec<u8>> {
-    let query = Packet::parse(query).ok().filter(|query| !query.has_flags(PacketFlag::RESPONSE))?;
-    let [question] = &query.questions[..] else { return None };
+    let query = Packet::parse(query)
+        .ok()
+        .filter(|query| !query.has_flags(PacketFlag::RESPONSE))?;
+    let [question] = &query.questions[..] else {
+        return None;
+    };
     let mut response = Packet::new_reply(query.id());
     response.set_flags(PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::RECURSION_AVAILABLE);
     response.questions.push(question.clone());
@@ -111,7 +142,9 @@ fn respond(query: &[u8], zone: &Zone) -> Option<Vec<u8>> {
             IpAddr::V6(ip) => RData::AAAA(ip.into()),
         };
         let record = ResourceRecord::new(question.qname.clone(), CLASS::IN, 0, data);
-        response.answers.extend(record.match_qtype(question.qtype).then_some(record));
+        response
+            .answers
+            .extend(record.match_qtype(question.qtype).then_some(record));
     } else {
         *response.rcode_mut() = RCODE::NameError;
     }
@@ -136,9 +169,19 @@ mod tests {
         assert!(found.ends_with(&[10, 89, 1, 11]), "{found:?}");
         let mut for_ipv6 = QUERY.to_vec();
         for_ipv6[QUERY.len() - 3] = 28; // the type AAAA
-        assert_eq!(respond(&for_ipv6, &zone()).unwrap()[2..8], *b"\x84\x80\0\x01\0\0");
-        assert_eq!(respond(QUERY, &Zone::new()).unwrap()[2..8], *b"\x84\x83\0\x01\0\0");
-        assert_eq!(respond(&found, &zone()), None, "a response gets no response");
+        assert_eq!(
+            respond(&for_ipv6, &zone()).unwrap()[2..8],
+            *b"\x84\x80\0\x01\0\0"
+        );
+        assert_eq!(
+            respond(QUERY, &Zone::new()).unwrap()[2..8],
+            *b"\x84\x83\0\x01\0\0"
+        );
+        assert_eq!(
+            respond(&found, &zone()),
+            None,
+            "a response gets no response"
+        );
     }
 
     proptest! {

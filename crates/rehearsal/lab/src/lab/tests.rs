@@ -26,8 +26,17 @@ fn lab() -> Option<(Arc<LabNetwork>, Layout)> {
 }
 
 fn lab_of(family: Family) -> Option<(Arc<LabNetwork>, Layout)> {
-    let size = Size { family, ..Size::default() };
-    let layout = Layout::on(NetworkMode::Lab, 1, Profile::Lan, &size, StoreChoice::Embedded);
+    let size = Size {
+        family,
+        ..Size::default()
+    };
+    let layout = Layout::on(
+        NetworkMode::Lab,
+        1,
+        Profile::Lan,
+        &size,
+        StoreChoice::Embedded,
+    );
     match LabNetwork::up(&layout) {
         Ok(lab) => return Some((lab, layout)),
         Err(LabError::Command { command, problem }) if !command.starts_with("ip netns add") => {
@@ -140,7 +149,10 @@ fn links_apply_delay_rate_loss_and_cuts() {
     neighbour.comes_through();
     client.comes_through();
 
-    let slow = LinkShape { delay: Duration::from_millis(60), ..whole };
+    let slow = LinkShape {
+        delay: Duration::from_millis(60),
+        ..whole
+    };
     lab.set_link(gra, sbg, slow).unwrap();
     let one_way = asker.patiently(EchoClient::round_trip).unwrap();
     assert!(one_way >= slow.delay, "{one_way:?}");
@@ -150,14 +162,37 @@ fn links_apply_delay_rate_loss_and_cuts() {
     lab.set_link(sbg, gra, whole).unwrap();
 
     // At 100 kB/s, twenty datagrams of 1 kB take 0.2 s.
-    lab.set_link(gra, sbg, LinkShape { rate: Some(100_000), ..whole }).unwrap();
+    lab.set_link(
+        gra,
+        sbg,
+        LinkShape {
+            rate: Some(100_000),
+            ..whole
+        },
+    )
+    .unwrap();
     let began = Instant::now();
     let sent: Vec<_> = (0..20).map(|_| asker.send(1_000)).collect();
-    let answered: Vec<_> = sent.iter().map_while(|_| asker.patiently(|asker| asker.answer())).collect();
+    let answered: Vec<_> = sent
+        .iter()
+        .map_while(|_| asker.patiently(|asker| asker.answer()))
+        .collect();
     assert_eq!(answered, sent, "in order, and none is lost");
-    assert!(began.elapsed() >= Duration::from_millis(190), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() >= Duration::from_millis(190),
+        "{:?}",
+        began.elapsed()
+    );
 
-    lab.set_link(gra, sbg, LinkShape { loss: LossPercent::try_from(50).unwrap(), ..whole }).unwrap();
+    lab.set_link(
+        gra,
+        sbg,
+        LinkShape {
+            loss: LossPercent::try_from(50).unwrap(),
+            ..whole
+        },
+    )
+    .unwrap();
     for _ in 0..200 {
         asker.send(100);
     }
@@ -172,29 +207,52 @@ fn links_apply_delay_rate_loss_and_cuts() {
         lab.set_link(gra, sbg, whole).unwrap();
         lab.set_link(sbg, gra, whole).unwrap();
         assert!(asker.patiently(EchoClient::round_trip).is_some());
-        lab.set_link(from, to, LinkShape { cut: true, ..whole }).unwrap();
+        lab.set_link(from, to, LinkShape { cut: true, ..whole })
+            .unwrap();
         assert_eq!(asker.round_trip(), None, "{from} -> {to} is cut");
         assert_eq!(neighbour.round_trip(), None, "in both networks");
-        assert!(client.patiently(EchoClient::round_trip).is_some(), "and clients have ways of their own");
+        assert!(
+            client.patiently(EchoClient::round_trip).is_some(),
+            "and clients have ways of their own"
+        );
     }
     let bridge = std::thread::spawn(move || {
         enter(&lab.clients()).unwrap();
-        let shown = Command::new("ip").args(["-oneline", "link", "show", "br0"]).output().unwrap();
+        let shown = Command::new("ip")
+            .args(["-oneline", "link", "show", "br0"])
+            .output()
+            .unwrap();
         enter(&namespace(&far)).unwrap();
-        let known =
-            Command::new("ip").args(["neigh", "show", &layout.gateway().ip.to_string()]).output().unwrap();
+        let known = Command::new("ip")
+            .args(["neigh", "show", &layout.gateway().ip.to_string()])
+            .output()
+            .unwrap();
         drop(lab);
-        (String::from_utf8(shown.stdout).unwrap(), String::from_utf8(known.stdout).unwrap())
+        (
+            String::from_utf8(shown.stdout).unwrap(),
+            String::from_utf8(known.stdout).unwrap(),
+        )
     });
     let (shown, known) = bridge.join().unwrap();
-    let mac = shown.split("link/ether ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
-    assert!(known.contains(mac), "{far_ip} knows the clients' bridge, {mac}, and no other: {known}");
+    let mac = shown
+        .split("link/ether ")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next())
+        .unwrap();
+    assert!(
+        known.contains(mac),
+        "{far_ip} knows the clients' bridge, {mac}, and no other: {known}"
+    );
 }
 
 /// Runs a command on a host and returns its output.
 fn output_on(host: &str, command: &[&str]) -> String {
     let mut ip = Command::new("ip");
-    let output = ip.args(["netns", "exec", &namespace(host)]).args(command).output().unwrap();
+    let output = ip
+        .args(["netns", "exec", &namespace(host)])
+        .args(command)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -203,12 +261,16 @@ fn output_on(host: &str, command: &[&str]) -> String {
 #[ignore = "needs root and a process of its own"]
 fn a_cut_host_is_unreachable_but_its_link_stays_up() {
     let Some((lab, layout)) = lab() else { return };
-    let ((near, near_ip), (far, far_ip)) =
-        (place(&layout, &layout.sites[0]), place(&layout, &layout.sites[1]));
+    let ((near, near_ip), (far, far_ip)) = (
+        place(&layout, &layout.sites[0]),
+        place(&layout, &layout.sites[1]),
+    );
     let address = echo(&far, far_ip);
     let public = echo(&far, layout.public_address(far_ip));
-    let mut askers =
-        [EchoClient::new(&near, near_ip, address), EchoClient::new(CLIENTS, layout.client(0), public)];
+    let mut askers = [
+        EchoClient::new(&near, near_ip, address),
+        EchoClient::new(CLIENTS, layout.client(0), public),
+    ];
     askers.iter_mut().for_each(EchoClient::comes_through);
     lab.cut_host(&far).unwrap();
     assert_eq!(askers.each_mut().map(EchoClient::round_trip), [None, None]);
@@ -258,13 +320,19 @@ fn a_disk_is_filled_freed_and_unmounted() {
     let left = format!("{PREFIX}{}-disk", u32::MAX);
     run("mount", &["-t", "tmpfs", &left, &at.to_string_lossy()]).unwrap();
     remove_leftovers();
-    assert!(!std::fs::read_to_string("/proc/self/mounts").unwrap().contains(&left));
+    assert!(
+        !std::fs::read_to_string("/proc/self/mounts")
+            .unwrap()
+            .contains(&left)
+    );
 }
 
 /// Adds the floating address to a host, or removes it.
 fn set_address(layout: &Layout, verb: &str, host: &str) {
     let (address, namespace) = (host_prefix(layout.floating.ip()), namespace(host));
-    let mut arguments = vec!["-netns", &namespace, "address", verb, &address, "dev", INTERFACE];
+    let mut arguments = vec![
+        "-netns", &namespace, "address", verb, &address, "dev", INTERFACE,
+    ];
     if layout.family == Family::Ipv6 && verb == "add" {
         arguments.push("nodad");
     }
@@ -283,7 +351,10 @@ fn answer(prober: &Prober, hosts: &[&str]) {
         } else {
             since = None;
         }
-        assert!(Instant::now() < deadline, "{answering:?} answer, not {expected:?}");
+        assert!(
+            Instant::now() < deadline,
+            "{answering:?} answer, not {expected:?}"
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -295,7 +366,10 @@ fn found(prober: Prober) -> HostProbeAnalysis {
     let (from, to) = probing.between.unwrap();
     let found = find(&probing, Period { from, to });
     assert!(!found.unproven, "{found:?}");
-    assert!(found.hosts.iter().all(|host| host.probes > 0), "everybody is asked: {found:?}");
+    assert!(
+        found.hosts.iter().all(|host| host.probes > 0),
+        "everybody is asked: {found:?}"
+    );
     found
 }
 
@@ -304,7 +378,9 @@ fn found(prober: Prober) -> HostProbeAnalysis {
 #[ignore = "needs root and a process of its own"]
 fn the_prober_distinguishes_an_overlap_from_a_handover() {
     for family in [Family::Ipv4, Family::Ipv6] {
-        let Some((lab, layout)) = lab_of(family) else { return };
+        let Some((lab, layout)) = lab_of(family) else {
+            return;
+        };
         two_hosts_are_found(&lab, &layout);
     }
 }
@@ -319,7 +395,11 @@ fn two_hosts_are_found(lab: &LabNetwork, layout: &Layout) {
     set_address(layout, "add", "sbg-2");
     answer(&prober, &["sbg-2"]);
     let handover = found(prober);
-    assert_eq!(handover.two_hosts, DurationSummary::default(), "{handover:?}");
+    assert_eq!(
+        handover.two_hosts,
+        DurationSummary::default(),
+        "{handover:?}"
+    );
     assert_eq!(handover.dark_frames, 0, "{handover:?}");
     assert!(handover.nobody.longest >= A_WHILE, "{handover:?}");
 
@@ -331,8 +411,16 @@ fn two_hosts_are_found(lab: &LabNetwork, layout: &Layout) {
     answer(&prober, &["gra-1"]);
     let both = found(prober);
     // The proven time may be shorter by the probe intervals, which grow on a busy machine.
-    assert!(both.two_hosts.total + 4 * (both.apart + both.every) >= A_WHILE, "{both:?}");
-    assert!(both.evidence[0].line.starts_with("gra-1 and sbg-2 both answered probes for "), "{both:?}");
+    assert!(
+        both.two_hosts.total + 4 * (both.apart + both.every) >= A_WHILE,
+        "{both:?}"
+    );
+    assert!(
+        both.evidence[0]
+            .line
+            .starts_with("gra-1 and sbg-2 both answered probes for "),
+        "{both:?}"
+    );
 }
 
 /// Probes a host that ignores echo requests but still sends frames with the address, which would attract the traffic.
@@ -359,16 +447,38 @@ fn probe_leaking_host(family: Family, answers_nobody: &'static str) -> Option<Ho
 #[ignore = "needs root and a process of its own"]
 fn ipv4_frames_of_a_blocked_host_are_detected() {
     let ignore = "/proc/sys/net/ipv4/icmp_echo_ignore_all";
-    let Some(found) = probe_leaking_host(Family::Ipv4, ignore) else { return };
-    assert_eq!((found.dark_frames, found.two_hosts), (1, DurationSummary::default()), "{found:?}");
-    assert!(found.evidence[0].line.starts_with("gra-2 sent an ARP request with the address"), "{found:?}");
+    let Some(found) = probe_leaking_host(Family::Ipv4, ignore) else {
+        return;
+    };
+    assert_eq!(
+        (found.dark_frames, found.two_hosts),
+        (1, DurationSummary::default()),
+        "{found:?}"
+    );
+    assert!(
+        found.evidence[0]
+            .line
+            .starts_with("gra-2 sent an ARP request with the address"),
+        "{found:?}"
+    );
 }
 
 #[test]
 #[ignore = "needs root and a process of its own"]
 fn ipv6_frames_of_a_blocked_host_are_detected() {
     let ignore = "/proc/sys/net/ipv6/icmp/echo_ignore_all";
-    let Some(found) = probe_leaking_host(Family::Ipv6, ignore) else { return };
-    assert_eq!((found.dark_frames, found.two_hosts), (1, DurationSummary::default()), "{found:?}");
-    assert!(found.evidence[0].line.starts_with("gra-2 sent a packet with the address"), "{found:?}");
+    let Some(found) = probe_leaking_host(Family::Ipv6, ignore) else {
+        return;
+    };
+    assert_eq!(
+        (found.dark_frames, found.two_hosts),
+        (1, DurationSummary::default()),
+        "{found:?}"
+    );
+    assert!(
+        found.evidence[0]
+            .line
+            .starts_with("gra-2 sent a packet with the address"),
+        "{found:?}"
+    );
 }

@@ -51,7 +51,10 @@ impl Segment {
 
     /// Returns the number of sites in this network. The last site's public side is behind the router.
     fn sites(self, layout: &Layout) -> usize {
-        layout.sites.len().saturating_sub(usize::from(self == Self::Public))
+        layout
+            .sites
+            .len()
+            .saturating_sub(usize::from(self == Self::Public))
     }
 }
 
@@ -61,7 +64,11 @@ pub(super) fn create(layout: &Layout) -> Result<Links, LabError> {
     run("ip", &["netns", "add", &clients])?;
     set(&clients, router_settings(layout.family))?;
     let mut commands = vec!["link set lo up".to_owned()];
-    commands.extend(Segment::ALL.into_iter().flat_map(|segment| bridges(segment, layout)));
+    commands.extend(
+        Segment::ALL
+            .into_iter()
+            .flat_map(|segment| bridges(segment, layout)),
+    );
     commands.extend(router(layout));
     // The bridges come first, so that a port's index differs from that of its host's interface. With equal
     // indices, the kernel delays a change of the carrier by up to a second.
@@ -69,18 +76,33 @@ pub(super) fn create(layout: &Layout) -> Result<Links, LabError> {
     for (number, (host, site, address)) in members(layout).enumerate() {
         run("ip", &["netns", "add", &namespace(host)])?;
         batch(&namespace(host), &interfaces(layout, number, site, address))?;
-        let place = layout.sites.iter().position(|known| known == site).unwrap_or_default();
+        let place = layout
+            .sites
+            .iter()
+            .position(|known| known == site)
+            .unwrap_or_default();
         commands.extend(Segment::ALL.map(|segment| {
-            format!("link set {} master {} up", segment.port(number), segment.site_bridge(place))
+            format!(
+                "link set {} master {} up",
+                segment.port(number),
+                segment.site_bridge(place)
+            )
         }));
     }
     batch(&clients, &commands)?;
     if layout.family == Family::Ipv6 {
-        feed("ip", &["-6", "-netns", &clients, "-batch", "-"], &ipv6_source_filter(layout).join("\n"))?;
+        feed(
+            "ip",
+            &["-6", "-netns", &clients, "-batch", "-"],
+            &ipv6_source_filter(layout).join("\n"),
+        )?;
     }
     let tap = |segment: Segment, site| segment.device("wan", site);
-    let taps =
-        Segment::ALL.map(|segment| (0..segment.sites(layout)).map(|site| tap(segment, site)).collect());
+    let taps = Segment::ALL.map(|segment| {
+        (0..segment.sites(layout))
+            .map(|site| tap(segment, site))
+            .collect()
+    });
     let links = Links::start(&clients, &layout.sites, taps.into())?;
     let attach = Segment::ALL.into_iter().flat_map(|segment| {
         (0..segment.sites(layout))
@@ -138,8 +160,13 @@ fn bridges(segment: Segment, layout: &Layout) -> Vec<String> {
 
 /// Returns the router's addresses, each with its interface.
 fn gateways(layout: &Layout) -> impl Iterator<Item = (String, InterfaceAddress)> {
-    let remote = layout.sites.iter().enumerate().filter(|(_, site)| layout.is_remote(site));
-    let remote = remote.map(|(place, site)| (Segment::Public.site_bridge(place), layout.gateway_of(site)));
+    let remote = layout
+        .sites
+        .iter()
+        .enumerate()
+        .filter(|(_, site)| layout.is_remote(site));
+    let remote =
+        remote.map(|(place, site)| (Segment::Public.site_bridge(place), layout.gateway_of(site)));
     std::iter::once((Segment::Public.bridge().to_owned(), layout.gateway())).chain(remote)
 }
 
@@ -148,7 +175,9 @@ fn router(layout: &Layout) -> Vec<String> {
     let (public, private) = (Segment::Public.bridge(), Segment::Private.bridge());
     let mut commands = Vec::new();
     for (bridge, gateway) in gateways(layout) {
-        commands.push(format!("link set {bridge} address {GATEWAY_HARDWARE} {SINGLE_PACKETS} up"));
+        commands.push(format!(
+            "link set {bridge} address {GATEWAY_HARDWARE} {SINGLE_PACKETS} up"
+        ));
         commands.push(add_address(gateway, &bridge));
     }
     let outside = layout.outside();
@@ -158,7 +187,11 @@ fn router(layout: &Layout) -> Vec<String> {
         add_address(layout.in_private_network(layout.operator()), private),
         // Clients have thousands of addresses, and the kernel answers for them all.
         format!("route add local {} dev lo", layout.client_network()),
-        format!("address add {} dev lo{}", host_prefix(outside), no_duplicate_detection(outside)),
+        format!(
+            "address add {} dev lo{}",
+            host_prefix(outside),
+            no_duplicate_detection(outside)
+        ),
         // A client that chooses no source address is beyond the router too.
         format!(
             "route replace {} dev {public} src {outside}{}",
@@ -166,14 +199,20 @@ fn router(layout: &Layout) -> Vec<String> {
             first_metric(outside)
         ),
         // The prober captures its replies on the sites' bridges.
-        format!("route add blackhole {}", host_prefix(layout.prober_address())),
+        format!(
+            "route add blackhole {}",
+            host_prefix(layout.prober_address())
+        ),
     ]);
     commands
 }
 
 /// Returns the rules that do for IPv6 what `rp_filter` does for IPv4. They must precede the local routes of the clients.
 fn ipv6_source_filter(layout: &Layout) -> Vec<String> {
-    let mut rules = vec!["rule add pref 100 lookup local".to_owned(), "rule delete pref 0".to_owned()];
+    let mut rules = vec![
+        "rule add pref 100 lookup local".to_owned(),
+        "rule delete pref 0".to_owned(),
+    ];
     for (bridge, gateway) in gateways(layout) {
         rules.extend([
             format!("rule add pref 10 iif {bridge} from {gateway} goto 100"),
@@ -187,11 +226,18 @@ fn ipv6_source_filter(layout: &Layout) -> Vec<String> {
 /// Returns the commands that connect a host to both networks.
 fn interfaces(layout: &Layout, number: usize, site: &SiteName, private: IpAddr) -> Vec<String> {
     let gateway = layout.gateway_of(site);
-    let public = InterfaceAddress { ip: layout.public_address(private), ..gateway };
+    let public = InterfaceAddress {
+        ip: layout.public_address(private),
+        ..gateway
+    };
     let mut commands = vec!["link set lo up".to_owned()];
     for (segment, interface, address) in [
         (Segment::Public, INTERFACE, public),
-        (Segment::Private, PRIVATE_INTERFACE, layout.in_private_network(private)),
+        (
+            Segment::Private,
+            PRIVATE_INTERFACE,
+            layout.in_private_network(private),
+        ),
     ] {
         let (port, clients) = (segment.port(number), namespace(CLIENTS));
         commands.extend([
@@ -201,7 +247,8 @@ fn interfaces(layout: &Layout, number: usize, site: &SiteName, private: IpAddr) 
         ]);
     }
     commands.push(default_route("add", gateway.ip));
-    let known = |ip| format!("neigh add {ip} lladdr {GATEWAY_HARDWARE} dev {INTERFACE} nud permanent");
+    let known =
+        |ip| format!("neigh add {ip} lladdr {GATEWAY_HARDWARE} dev {INTERFACE} nud permanent");
     if !layout.is_remote(site) {
         commands.push(known(layout.prober_address()));
     }
@@ -218,7 +265,10 @@ pub(super) fn default_route(verb: &str, gateway: IpAddr) -> String {
 }
 
 fn add_address(address: InterfaceAddress, interface: &str) -> String {
-    format!("address add {address} dev {interface}{}", no_duplicate_detection(address.ip))
+    format!(
+        "address add {address} dev {interface}{}",
+        no_duplicate_detection(address.ip)
+    )
 }
 
 /// Returns the flag that skips duplicate address detection. No other host can have the address.

@@ -49,7 +49,9 @@ impl Layout {
     pub fn client(&self, n: usize) -> IpAddr {
         let (high, low) = ((n / 250 % 64) as u8, (n % 250) as u8 + 1);
         match self.ground {
-            NetworkMode::Loopback => Ipv4Addr::new(127, self.block + CLIENT_BLOCK_OFFSET, high, low).into(),
+            NetworkMode::Loopback => {
+                Ipv4Addr::new(127, self.block + CLIENT_BLOCK_OFFSET, high, low).into()
+            }
             NetworkMode::Lab => self.client_address(high, low),
         }
     }
@@ -77,7 +79,9 @@ impl Layout {
         };
         match self.ground {
             NetworkMode::Loopback => private,
-            NetworkMode::Lab if usize::from(network) == self.sites.len() => self.remote_address(host),
+            NetworkMode::Lab if usize::from(network) == self.sites.len() => {
+                self.remote_address(host)
+            }
             NetworkMode::Lab => self.address(network, host),
         }
     }
@@ -115,12 +119,19 @@ impl Layout {
     }
 
     pub(crate) fn public_network(&self) -> InterfaceAddress {
-        InterfaceAddress { ip: self.address(0, 0), ..self.gateway() }
+        InterfaceAddress {
+            ip: self.address(0, 0),
+            ..self.gateway()
+        }
     }
 
     /// Returns the router's address for the hosts of a site.
     pub(crate) fn gateway_of(&self, site: &SiteName) -> InterfaceAddress {
-        if self.is_remote(site) { self.with_bits(self.remote_address(254), 24) } else { self.gateway() }
+        if self.is_remote(site) {
+            self.with_bits(self.remote_address(254), 24)
+        } else {
+            self.gateway()
+        }
     }
 
     /// Returns a private address with its prefix length.
@@ -134,7 +145,14 @@ impl Layout {
     }
 
     fn with_bits(&self, ip: IpAddr, ipv4_bits: u8) -> InterfaceAddress {
-        InterfaceAddress { ip, bits: if self.family == Family::Ipv4 { ipv4_bits } else { 64 } }
+        InterfaceAddress {
+            ip,
+            bits: if self.family == Family::Ipv4 {
+                ipv4_bits
+            } else {
+                64
+            },
+        }
     }
 
     pub(super) fn address(&self, network: u8, host: u8) -> IpAddr {
@@ -159,7 +177,12 @@ pub(super) fn private_address(
     network: u8,
     host: u8,
 ) -> IpAddr {
-    address((PRIVATE, PRIVATE_V6), ground, family, [block, network, host])
+    address(
+        (PRIVATE, PRIVATE_V6),
+        ground,
+        family,
+        [block, network, host],
+    )
 }
 
 fn address(

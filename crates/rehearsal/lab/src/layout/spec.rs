@@ -9,7 +9,8 @@ use std::time::Duration;
 use twinsite_drill::scenario::topology::{NetworkMode, StoreChoice};
 use twinsite_model::spec::{
     CertificateSpec, FloatingIpSpec, HealthSpec, HumanDuration, NodeSpec, PolicySpec, ProviderKind,
-    RedisServerSpec, RedisSpec, RouteSpec, SessionStoreKind, SessionsSpec, SiteSpec, Sticky, UpstreamSpec,
+    RedisServerSpec, RedisSpec, RouteSpec, SessionStoreKind, SessionsSpec, SiteSpec, Sticky,
+    UpstreamSpec,
 };
 use twinsite_model::{ClusterSpec, InterfaceName, Profile, SiteName};
 use twinsite_provider_simulator::SimulatedProvider as Api;
@@ -19,7 +20,11 @@ impl Layout {
     pub fn spec(&self) -> ClusterSpec {
         let ms = |ms| HumanDuration(Duration::from_millis(ms));
         let health = match self.profile {
-            Profile::Lan => HealthSpec { interval: ms(250), timeout: ms(400), ..HealthSpec::default() },
+            Profile::Lan => HealthSpec {
+                interval: ms(250),
+                timeout: ms(400),
+                ..HealthSpec::default()
+            },
             Profile::Region | Profile::Wan => HealthSpec::default(),
         };
         let store = match self.store {
@@ -33,7 +38,11 @@ impl Layout {
             timing: twinsite_model::spec::TimingOverrides::default(),
             sites: self.sites.iter().map(|site| self.site_spec(site)).collect(),
             nodes: self.nodes.iter().map(|node| self.node_spec(node)).collect(),
-            upstreams: self.instances.iter().map(|instance| self.upstream_spec(instance)).collect(),
+            upstreams: self
+                .instances
+                .iter()
+                .map(|instance| self.upstream_spec(instance))
+                .collect(),
             floating_ips: self.floating_ips(),
             certificates: self.https.as_deref().map(certificate).into_iter().collect(),
             acme: None,
@@ -45,13 +54,24 @@ impl Layout {
                 ..RouteSpec::new(name("meeting"))
             }],
             tcp_routes: Vec::new(),
-            health: HealthSpec { probe: self.probe, ..health },
+            health: HealthSpec {
+                probe: self.probe,
+                ..health
+            },
             media: twinsite_model::spec::MediaSpec::default(),
-            sessions: SessionsSpec { store, url: self.redis_url(), audit: true, ..SessionsSpec::default() },
+            sessions: SessionsSpec {
+                store,
+                url: self.redis_url(),
+                audit: true,
+                ..SessionsSpec::default()
+            },
             redis: RedisSpec {
                 servers: self
                     .managed_servers()
-                    .map(|(node, address)| RedisServerSpec { node: node.name.clone(), address })
+                    .map(|(node, address)| RedisServerSpec {
+                        node: node.name.clone(),
+                        address,
+                    })
                     .collect(),
                 ..RedisSpec::default()
             },
@@ -67,7 +87,9 @@ impl Layout {
         let first = FloatingIpSpec {
             name: self.floating_ip.clone(),
             address: self.floating.ip(),
-            ports: std::iter::once(self.floating.port()).chain(tls_port).collect(),
+            ports: std::iter::once(self.floating.port())
+                .chain(tls_port)
+                .collect(),
             tls_ports: tls_port.into_iter().collect(),
             provider: match (self.ground, self.provider) {
                 (NetworkMode::Loopback, _) => ProviderKind::Loopback,
@@ -117,7 +139,9 @@ impl Layout {
     fn upstream_spec(&self, instance: &InstanceLayout) -> UpstreamSpec {
         let address = match self.ground {
             NetworkMode::Loopback => instance.address.to_string(),
-            NetworkMode::Lab => format!("{}:{}", Self::host_name(instance), instance.address.port()),
+            NetworkMode::Lab => {
+                format!("{}:{}", Self::host_name(instance), instance.address.port())
+            }
         };
         UpstreamSpec::new(instance.name.clone(), instance.site.clone(), address)
     }
@@ -134,7 +158,13 @@ impl Layout {
             peer: SocketAddr::new(node.ip, PEER_PORT),
             api: self.api(node),
             http: serves.then(|| self.own_http(node)).into_iter().collect(),
-            https: self.https.as_ref().filter(|_| serves).map(|_| https).into_iter().collect(),
+            https: self
+                .https
+                .as_ref()
+                .filter(|_| serves)
+                .map(|_| https)
+                .into_iter()
+                .collect(),
             provider_server: self
                 .provider
                 .filter(|_| node.kind.may_own())
@@ -144,7 +174,11 @@ impl Layout {
 }
 
 fn certificate(folder: &Path) -> CertificateSpec {
-    CertificateSpec { name: name("clients"), chain: folder.join("tls.pem"), key: folder.join("tls.key") }
+    CertificateSpec {
+        name: name("clients"),
+        chain: folder.join("tls.pem"),
+        key: folder.join("tls.key"),
+    }
 }
 
 #[allow(clippy::expect_used)] // constants

@@ -26,8 +26,12 @@ pub(super) fn start(client: &Client, layout: &Layout) {
             let client = this.clone();
             this.spawn(async move {
                 let began = Instant::now();
-                let response = http::get_once(source, client.floating, LARGE_PATH, REQUEST_TIMEOUT).await;
-                client.recorder.download(Download { began, is_complete: response.is_ok() });
+                let response =
+                    http::get_once(source, client.floating, LARGE_PATH, REQUEST_TIMEOUT).await;
+                client.recorder.download(Download {
+                    began,
+                    is_complete: response.is_ok(),
+                });
             });
         }
     });

@@ -49,7 +49,13 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
             source: layout.client(FIRST_ADDRESS + number),
             entry,
             preferred: entry,
-            fallback: second.map(|second| if entry == second { layout.floating } else { second }),
+            fallback: second.map(|second| {
+                if entry == second {
+                    layout.floating
+                } else {
+                    second
+                }
+            }),
             cookies: http_client::Cookies::default(),
             login: Login::Missing,
             path: format!(
@@ -123,9 +129,12 @@ impl Participant {
                     self.complete_login().await;
                 }
                 let ended = self.exchange_messages(&mut connection).await;
-                self.client.recorder.tunnel_lost(connection.tunnel, Instant::now());
+                self.client
+                    .recorder
+                    .tunnel_lost(connection.tunnel, Instant::now());
                 if ended == DisconnectReason::Silent {
-                    self.client.spawn(probe_abandoned_socket(self.client.clone(), connection));
+                    self.client
+                        .spawn(probe_abandoned_socket(self.client.clone(), connection));
                 }
             }
             sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
@@ -139,7 +148,13 @@ impl Participant {
         let mut connection =
             http_client::KeepAliveConnection::open(self.source, self.entry, timeout, true).await?;
         connection.cookies.clone_from(&self.cookies);
-        let answer = connection.get(self.entry, &format!("{page}?peerId=p{}", self.number), timeout).await?;
+        let answer = connection
+            .get(
+                self.entry,
+                &format!("{page}?peerId=p{}", self.number),
+                timeout,
+            )
+            .await?;
         self.cookies.clone_from(&connection.cookies);
         Ok(answer.status)
     }
@@ -155,8 +170,13 @@ impl Participant {
     /// Like a browser, it takes the other entrance only if the preferred one accepts no connection.
     async fn choose_entrance(&mut self) {
         if let Some(fallback) = self.fallback {
-            let attempt = http_client::connect(self.source, self.preferred, self.plan.silence_max).await;
-            self.entry = if attempt.is_ok() { self.preferred } else { fallback };
+            let attempt =
+                http_client::connect(self.source, self.preferred, self.plan.silence_max).await;
+            self.entry = if attempt.is_ok() {
+                self.preferred
+            } else {
+                fallback
+            };
         }
     }
 
@@ -174,14 +194,21 @@ impl Participant {
             .await
             .map_err(|failure| WsError::Io(std::io::Error::other(failure)))?;
         let mut request = format!("ws://{}{}", self.entry, self.path).into_client_request()?;
-        request.headers_mut().insert("x-twinsite-trace", HeaderValue::from_static("1"));
+        request
+            .headers_mut()
+            .insert("x-twinsite-trace", HeaderValue::from_static("1"));
         self.cookies.add_to(request.headers_mut());
-        let upgrade =
-            tokio_tungstenite::client_async_with_config(request, stream, Some(crate::websocket::config()));
+        let upgrade = tokio_tungstenite::client_async_with_config(
+            request,
+            stream,
+            Some(crate::websocket::config()),
+        );
         let (mut socket, answer) = timeout(silence_max, upgrade).await.map_err(late)??;
         self.cookies.store(answer.headers());
         let identity = http_client::identity(answer.headers());
-        let welcome = timeout(silence_max, next(&mut socket)).await.map_err(late)??;
+        let welcome = timeout(silence_max, next(&mut socket))
+            .await
+            .map_err(late)??;
         let now = Instant::now();
         if welcome.kind == "rejected" {
             self.client.recorder.participant_lost(now);
@@ -201,7 +228,11 @@ impl Participant {
             last: now,
             lost: None,
         };
-        let tunnel = self.client.recorder.tunnel_opened(tunnel).ok_or(WsError::ConnectionClosed)?;
+        let tunnel = self
+            .client
+            .recorder
+            .tunnel_opened(tunnel)
+            .ok_or(WsError::ConnectionClosed)?;
         Ok(RoomConnection {
             socket,
             tunnel,
@@ -247,24 +278,37 @@ enum DisconnectReason {
 impl RoomConnection {
     async fn send_message(&mut self) -> Result<(), WsError> {
         self.last_sequence += 1;
-        self.unanswered.push_back((self.last_sequence, Instant::now()));
+        self.unanswered
+            .push_back((self.last_sequence, Instant::now()));
         if self.unanswered.len() > UNANSWERED_MAX {
             self.unanswered.pop_front();
         }
         // A frozen proxy fills the socket, which must not block the participant's timer.
-        let sent =
-            timeout(SPEAK_ON_EVERY, self.socket.send(Message::text(self.last_sequence.to_string()))).await;
+        let sent = timeout(
+            SPEAK_ON_EVERY,
+            self.socket
+                .send(Message::text(self.last_sequence.to_string())),
+        )
+        .await;
         sent.unwrap_or(Ok(()))
     }
 
     fn note(&mut self, client: &Client, heard: &ServerMessage) {
         let received = Instant::now();
-        client.recorder.tunnel_message_received(self.tunnel, received);
+        client
+            .recorder
+            .tunnel_message_received(self.tunnel, received);
         let own = heard.from.as_deref() == Some(&self.me);
-        let number = heard.data.as_deref().and_then(|data| data.parse::<u64>().ok()).filter(|_| own);
+        let number = heard
+            .data
+            .as_deref()
+            .and_then(|data| data.parse::<u64>().ok())
+            .filter(|_| own);
         let mut sent = None;
         if let Some(number) = number {
-            while let Some((sequence, at)) = self.unanswered.pop_front_if(|(sequence, _)| *sequence <= number)
+            while let Some((sequence, at)) = self
+                .unanswered
+                .pop_front_if(|(sequence, _)| *sequence <= number)
             {
                 if sequence == number {
                     sent = Some(at);

@@ -42,7 +42,8 @@ async fn connect_loop(client: Client, sources: Vec<IpAddr>, every: Duration) {
         let probe = client.clone();
         client.spawn(async move {
             let sent = Instant::now();
-            let outcome = http::get_once(source, probe.floating, IDENTITY_PATH, PROBE_TIMEOUT).await;
+            let outcome =
+                http::get_once(source, probe.floating, IDENTITY_PATH, PROBE_TIMEOUT).await;
             if let Ok(answer) = &outcome {
                 note(&probe, Kind::NewConnection, sent, answer);
             }
@@ -131,8 +132,10 @@ impl Browser {
             }
         });
         let left = deadline.saturating_duration_since(Instant::now());
-        let (connection, answer) =
-            timeout(left, outcome).await.map_err(|_| Failure::TimedOut)?.map_err(|_| Failure::Broken)?;
+        let (connection, answer) = timeout(left, outcome)
+            .await
+            .map_err(|_| Failure::TimedOut)?
+            .map_err(|_| Failure::Broken)?;
         if !answer?.closes {
             self.connection = Some(connection);
         }
@@ -141,7 +144,11 @@ impl Browser {
 }
 
 /// Keeps sending requests on an abandoned connection. No node should respond there any more.
-async fn probe_abandoned_connection(client: &Client, mut connection: KeepAliveConnection, path: &str) {
+async fn probe_abandoned_connection(
+    client: &Client,
+    mut connection: KeepAliveConnection,
+    path: &str,
+) {
     loop {
         sleep(ASK_OLD_EVERY).await;
         let sent = Instant::now();

@@ -23,12 +23,21 @@ pub(super) fn start(client: &Client, layout: &Layout) {
             loop {
                 ticks.tick().await;
                 let at = Instant::now();
-                let answer =
-                    http_client::get_once(source, instance.address, "/announced", ANNOUNCED_TIMEOUT).await;
+                let answer = http_client::get_once(
+                    source,
+                    instance.address,
+                    "/announced",
+                    ANNOUNCED_TIMEOUT,
+                )
+                .await;
                 // An instance that is down correctly announces no address.
                 if let Ok(answer) = answer {
                     let address = announced(&answer.body);
-                    let sample = AnnouncedSample { at, instance: instance.name.clone(), address };
+                    let sample = AnnouncedSample {
+                        at,
+                        instance: instance.name.clone(),
+                        address,
+                    };
                     this.recorder.announced(sample);
                 }
             }
@@ -50,5 +59,7 @@ fn announced(body: &Bytes) -> Option<IpAddr> {
     struct AnnouncedBody {
         announced_ip: Option<IpAddr>,
     }
-    serde_json::from_slice::<AnnouncedBody>(body).ok()?.announced_ip
+    serde_json::from_slice::<AnnouncedBody>(body)
+        .ok()?
+        .announced_ip
 }

@@ -42,6 +42,11 @@ impl Instance {
         if size > ANNOUNCED_BYTES_MAX {
             return None;
         }
-        tokio::fs::read_to_string(&self.announced_file).await.ok()?.trim().parse().ok()
+        tokio::fs::read_to_string(&self.announced_file)
+            .await
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 }

@@ -26,7 +26,9 @@ impl Logins {
     pub(super) fn new(redis: SocketAddr) -> redis::RedisResult<Self> {
         let client = redis::Client::open(format!("redis://{redis}"))?;
         let config = ConnectionManagerConfig::new().set_response_timeout(Some(ANSWER_TIMEOUT));
-        Ok(Self(ConnectionManager::new_lazy_with_config(client, config)?))
+        Ok(Self(ConnectionManager::new_lazy_with_config(
+            client, config,
+        )?))
     }
 
     /// Stores the user of a session.

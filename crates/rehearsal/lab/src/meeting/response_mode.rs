@@ -44,9 +44,10 @@ pub(super) async fn override_response(mode: ResponseMode) -> Option<FullResponse
             sleep(SLOW).await;
             None
         }
-        ResponseMode::Errors => {
-            Some(with_status(StatusCode::INTERNAL_SERVER_ERROR, "{\"error\":\"out of order\"}"))
-        }
+        ResponseMode::Errors => Some(with_status(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "{\"error\":\"out of order\"}",
+        )),
         ResponseMode::Wrong => Some(with_status(StatusCode::OK, "{\"status\":\"error\"}")),
     }
 }
@@ -61,11 +62,14 @@ pub(super) async fn put_on_wire(mode: ResponseMode, answer: FullResponse) -> Res
         _ => {
             return Response::from_parts(
                 head,
-                Full::new(whole).map_err(|never| match never {}).boxed_unsync(),
+                Full::new(whole)
+                    .map_err(|never| match never {})
+                    .boxed_unsync(),
             );
         }
     };
-    head.headers.insert(CONTENT_LENGTH, HeaderValue::from(whole.len()));
+    head.headers
+        .insert(CONTENT_LENGTH, HeaderValue::from(whole.len()));
     let end = async {
         sleep(LAST_BYTE).await;
         Err(io::Error::from(io::ErrorKind::TimedOut))
@@ -77,6 +81,8 @@ pub(super) async fn put_on_wire(mode: ResponseMode, answer: FullResponse) -> Res
 fn with_status(status: StatusCode, body: &'static str) -> FullResponse {
     let mut answer = Response::new(Full::new(Bytes::from_static(body.as_bytes())));
     *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    answer
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer
 }

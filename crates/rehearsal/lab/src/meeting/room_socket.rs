@@ -36,20 +36,29 @@ pub(super) async fn serve_participant(
             .max_frame_size(Some(MESSAGE_BYTES_MAX))
             .max_write_buffer_size(4 * 1024 * 1024);
         let socket =
-            WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
+            WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config))
+                .await;
         if let Err(error) = participant.relay(socket, &mut presence).await {
             tracing::debug!(%error, "a participant is gone");
         }
     }
-    participant.instance.rooms.leave(&participant.room, connection);
+    participant
+        .instance
+        .rooms
+        .leave(&participant.room, connection);
 }
 
 /// Rejects a participant permanently. The meeting service treats a client without a readable session as a hijacker.
 pub(super) async fn reject(instance: Arc<Instance>, upgrade: OnUpgrade) {
-    let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await else { return };
-    let mut socket =
-        WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(websocket::config()))
-            .await;
+    let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await else {
+        return;
+    };
+    let mut socket = WebSocketStream::from_raw_socket(
+        TokioIo::new(upgraded),
+        Role::Server,
+        Some(websocket::config()),
+    )
+    .await;
     let message = json!({"type": "rejected", "instance": instance.name});
     let _gone = send(&mut socket, Message::text(message.to_string())).await;
 }
@@ -69,7 +78,11 @@ impl Participant {
         mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>,
         presence: &mut RoomMembership,
     ) -> Result<(), WsError> {
-        send(&mut socket, Message::text(self.welcome(&presence.others).await)).await?;
+        send(
+            &mut socket,
+            Message::text(self.welcome(&presence.others).await),
+        )
+        .await?;
         let mut heartbeat = interval(HEARTBEAT);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard = Instant::now();
@@ -112,8 +125,7 @@ impl Participant {
     }
 
     fn wrap(&self, text: &str) -> Utf8Bytes {
-        let wrapped =
-            json!({"type": "message", "instance": self.instance.name, "from": self.peer, "data": text});
+        let wrapped = json!({"type": "message", "instance": self.instance.name, "from": self.peer, "data": text});
         Utf8Bytes::from(wrapped.to_string())
     }
 }

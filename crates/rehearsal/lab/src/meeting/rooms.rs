@@ -71,8 +71,18 @@ impl Rooms {
         }
         let others = peers.values().map(|other| other.id.clone()).collect();
         let (outbox, inbox) = mpsc::channel(QUEUE_MAX);
-        peers.insert(connection, Peer { id: peer.to_owned(), outbox });
-        Ok(RoomMembership { connection, inbox, others })
+        peers.insert(
+            connection,
+            Peer {
+                id: peer.to_owned(),
+                outbox,
+            },
+        );
+        Ok(RoomMembership {
+            connection,
+            inbox,
+            others,
+        })
     }
 
     /// Sends a message to all participants of the room. A participant whose queue is full is removed, which
@@ -96,19 +106,30 @@ impl Rooms {
 
     /// Whether a participant is in any room.
     pub(super) fn has_peer(&self, id: &str) -> bool {
-        self.lock().rooms.values().flat_map(BTreeMap::values).any(|peer| peer.id == id)
+        self.lock()
+            .rooms
+            .values()
+            .flat_map(BTreeMap::values)
+            .any(|peer| peer.id == id)
     }
 
     /// How many rooms and participants there are.
     pub(super) fn counts(&self) -> (usize, usize) {
         let inner = self.lock();
-        (inner.rooms.len(), inner.rooms.values().map(BTreeMap::len).sum())
+        (
+            inner.rooms.len(),
+            inner.rooms.values().map(BTreeMap::len).sum(),
+        )
     }
 
     /// Each room's key with the number of its participants.
     pub(super) fn by_key(&self, domain: &ClusterName) -> Vec<(RoomKey, usize)> {
         let inner = self.lock();
-        inner.rooms.iter().map(|(room, peers)| (RoomKey::of(domain, room), peers.len())).collect()
+        inner
+            .rooms
+            .iter()
+            .map(|(room, peers)| (RoomKey::of(domain, room), peers.len()))
+            .collect()
     }
 }
 
@@ -143,9 +164,13 @@ mod tests {
     #[test]
     fn a_room_has_a_bound() {
         let rooms = Rooms::default();
-        let connections: Vec<_> =
-            (0..PEERS_PER_ROOM_MAX).map(|n| rooms.enter("board", &n.to_string()).unwrap()).collect();
-        assert_eq!(rooms.enter("board", "one-more").unwrap_err(), CapacityError::Peers);
+        let connections: Vec<_> = (0..PEERS_PER_ROOM_MAX)
+            .map(|n| rooms.enter("board", &n.to_string()).unwrap())
+            .collect();
+        assert_eq!(
+            rooms.enter("board", "one-more").unwrap_err(),
+            CapacityError::Peers
+        );
         rooms.leave("board", connections[0].connection);
         assert!(rooms.enter("board", "one-more").is_ok());
     }

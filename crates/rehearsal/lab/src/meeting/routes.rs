@@ -60,11 +60,16 @@ async fn route(
     match request.uri().path() {
         "/health" => {
             if user(instance, session).await.is_err() {
-                return refuse(StatusCode::INTERNAL_SERVER_ERROR, "the sessions cannot be reached");
+                return refuse(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "the sessions cannot be reached",
+                );
             }
             let (rooms, peers) = instance.rooms.counts();
             let timestamp = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
-            json_answer(&json!({"status": "ok", "timestamp": timestamp, "rooms": rooms, "peers": peers}))
+            json_answer(
+                &json!({"status": "ok", "timestamp": timestamp, "rooms": rooms, "peers": peers}),
+            )
         }
         "/announced" => json_answer(&json!({"announcedIp": instance.announced().await})),
         "/rooms" => json_answer(&rooms_by_key(instance)),
@@ -90,10 +95,16 @@ async fn route(
         "/auth/callback" => {
             match parameter(&request, "peerId").filter(|peer| instance.rooms.has_peer(peer)) {
                 Some(peer) => json_answer(&json!({"user": peer})),
-                None => refuse(StatusCode::CONFLICT, "this participant is in no meeting of this instance"),
+                None => refuse(
+                    StatusCode::CONFLICT,
+                    "this participant is in no meeting of this instance",
+                ),
             }
         }
-        _ => with_type(Response::new(FullBody::new(Bytes::from_static(PAGE.as_bytes()))), "text/html"),
+        _ => with_type(
+            Response::new(FullBody::new(Bytes::from_static(PAGE.as_bytes()))),
+            "text/html",
+        ),
     }
 }
 
@@ -108,9 +119,13 @@ async fn user(instance: &Instance, session: &str) -> redis::RedisResult<Option<S
 fn rooms_by_key(instance: &Instance) -> serde_json::Value {
     // All instances hash with one domain, so that a room has the same key on each of them.
     let domain = ClusterName::new("meeting");
-    let rooms = domain.map(|domain| instance.rooms.by_key(&domain)).unwrap_or_default();
-    let rooms: serde_json::Map<_, _> =
-        rooms.into_iter().map(|(key, peers)| (key.to_string(), json!(peers))).collect();
+    let rooms = domain
+        .map(|domain| instance.rooms.by_key(&domain))
+        .unwrap_or_default();
+    let rooms: serde_json::Map<_, _> = rooms
+        .into_iter()
+        .map(|(key, peers)| (key.to_string(), json!(peers)))
+        .collect();
     json!({"instance": instance.name, "rooms": rooms})
 }
 
@@ -122,43 +137,78 @@ fn parameter(request: &Request<Incoming>, name: &str) -> Option<String> {
 
 async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str) -> FullResponse {
     let Some(logins) = &instance.logins else {
-        return refuse(StatusCode::NOT_FOUND, "this instance has no Redis, so logins are impossible");
+        return refuse(
+            StatusCode::NOT_FOUND,
+            "this instance has no Redis, so logins are impossible",
+        );
     };
-    let Some(peer) = parameter(request, "peerId").filter(|peer| (1..=NAME_BYTES_MAX).contains(&peer.len()))
+    let Some(peer) =
+        parameter(request, "peerId").filter(|peer| (1..=NAME_BYTES_MAX).contains(&peer.len()))
     else {
         return refuse(StatusCode::BAD_REQUEST, "peerId has 1 to 256 bytes");
     };
     match logins.log_in(session, &peer).await {
         Ok(()) => json_answer(&json!({"user": peer})),
-        Err(_) => refuse(StatusCode::SERVICE_UNAVAILABLE, "the sessions cannot be reached"),
+        Err(_) => refuse(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the sessions cannot be reached",
+        ),
     }
 }
 
 /// Adds the participant to the room and responds with the upgrade. Refusals come before the upgrade, where
 /// proxies and operators can read them.
-async fn join(instance: &Arc<Instance>, mut request: Request<Incoming>, session: &str) -> FullResponse {
-    let (Some(room), Some(peer)) = (parameter(&request, "roomId"), parameter(&request, "peerId")) else {
+async fn join(
+    instance: &Arc<Instance>,
+    mut request: Request<Incoming>,
+    session: &str,
+) -> FullResponse {
+    let (Some(room), Some(peer)) = (parameter(&request, "roomId"), parameter(&request, "peerId"))
+    else {
         return refuse(StatusCode::BAD_REQUEST, "roomId and peerId are required");
     };
-    if room.is_empty() || peer.is_empty() || room.len() > NAME_BYTES_MAX || peer.len() > NAME_BYTES_MAX {
-        return refuse(StatusCode::BAD_REQUEST, "roomId and peerId have 1 to 256 bytes");
+    if room.is_empty()
+        || peer.is_empty()
+        || room.len() > NAME_BYTES_MAX
+        || peer.len() > NAME_BYTES_MAX
+    {
+        return refuse(
+            StatusCode::BAD_REQUEST,
+            "roomId and peerId have 1 to 256 bytes",
+        );
     }
     let Some(key) = request.headers().get(SEC_WEBSOCKET_KEY) else {
         return refuse(StatusCode::BAD_REQUEST, "sec-websocket-key is required");
     };
     let accept = derive_accept_key(key.as_bytes());
     let Ok(user) = user(instance, session).await else {
-        tokio::spawn(room_socket::reject(Arc::clone(instance), hyper::upgrade::on(&mut request)));
+        tokio::spawn(room_socket::reject(
+            Arc::clone(instance),
+            hyper::upgrade::on(&mut request),
+        ));
         return switch_protocols(&accept);
     };
     let presence = match instance.rooms.enter(&room, &peer) {
         Ok(presence) => presence,
-        Err(CapacityError::Rooms) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "no further room fits"),
-        Err(CapacityError::Peers) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "this room is full"),
+        Err(CapacityError::Rooms) => {
+            return refuse(StatusCode::SERVICE_UNAVAILABLE, "no further room fits");
+        }
+        Err(CapacityError::Peers) => {
+            return refuse(StatusCode::SERVICE_UNAVAILABLE, "this room is full");
+        }
     };
     let upgrade = hyper::upgrade::on(&mut request);
-    let participant = Participant { instance: Arc::clone(instance), room, peer, user };
-    tokio::spawn(room_socket::serve_participant(participant, presence, upgrade));
+    let participant = Participant {
+        instance: Arc::clone(instance),
+        room,
+        peer,
+        user,
+    };
+    tokio::spawn(room_socket::serve_participant(
+        participant,
+        presence,
+        upgrade,
+    ));
     switch_protocols(&accept)
 }
 
@@ -176,12 +226,19 @@ fn switch_protocols(accept: &str) -> FullResponse {
 
 fn wants_websocket(headers: &HeaderMap) -> bool {
     let says = |name: HeaderName, word: &str| {
-        let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-        values.flat_map(|value| value.split(',')).any(|part| part.trim().eq_ignore_ascii_case(word))
+        let values = headers
+            .get_all(name)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
+        values
+            .flat_map(|value| value.split(','))
+            .any(|part| part.trim().eq_ignore_ascii_case(word))
     };
     says(CONNECTION, "upgrade")
         && says(UPGRADE, "websocket")
-        && headers.get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13")
+        && headers
+            .get(SEC_WEBSOCKET_VERSION)
+            .is_some_and(|version| version == "13")
 }
 
 /// The session of a request.
@@ -195,35 +252,57 @@ impl Session {
     /// Returns the cookie's session, or a new one. As in the meeting service, the cookie is `Secure` if the
     /// proxy reports HTTPS.
     fn of(headers: &HeaderMap) -> Self {
-        let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let pairs = cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+        let cookies = headers
+            .get_all(COOKIE)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
+        let pairs = cookies
+            .flat_map(|line| line.split(';'))
+            .filter_map(|pair| pair.trim().split_once('='));
         let known = pairs.into_iter().find(|(name, _)| *name == SESSION_COOKIE);
         if let Some((_, id)) = known {
-            return Self { id: id.chars().take(NAME_BYTES_MAX).collect(), cookie: None };
+            return Self {
+                id: id.chars().take(NAME_BYTES_MAX).collect(),
+                cookie: None,
+            };
         }
-        let secure = headers.get(FORWARDED_PROTO).is_some_and(|proto| proto == "https");
+        let secure = headers
+            .get(FORWARDED_PROTO)
+            .is_some_and(|proto| proto == "https");
         let secure = if secure { "; Secure" } else { "" };
         let id = format!("{:032x}", fastrand::u128(..));
-        let cookie = format!("{SESSION_COOKIE}={id}; Path=/; HttpOnly; SameSite=Lax; Max-Age=3600{secure}");
-        Self { id, cookie: HeaderValue::from_str(&cookie).ok() }
+        let cookie =
+            format!("{SESSION_COOKIE}={id}; Path=/; HttpOnly; SameSite=Lax; Max-Age=3600{secure}");
+        Self {
+            id,
+            cookie: HeaderValue::from_str(&cookie).ok(),
+        }
     }
 }
 
 fn json_answer(value: &serde_json::Value) -> FullResponse {
-    let mut answer =
-        with_type(Response::new(FullBody::new(Bytes::from(value.to_string()))), "application/json");
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let mut answer = with_type(
+        Response::new(FullBody::new(Bytes::from(value.to_string()))),
+        "application/json",
+    );
+    answer
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     answer
 }
 
 fn refuse(status: StatusCode, why: &'static str) -> FullResponse {
-    let mut answer =
-        with_type(Response::new(FullBody::new(Bytes::from_static(why.as_bytes()))), "text/plain");
+    let mut answer = with_type(
+        Response::new(FullBody::new(Bytes::from_static(why.as_bytes()))),
+        "text/plain",
+    );
     *answer.status_mut() = status;
     answer
 }
 
 fn with_type(mut answer: FullResponse, content_type: &'static str) -> FullResponse {
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    answer
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     answer
 }

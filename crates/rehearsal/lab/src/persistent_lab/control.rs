@@ -121,11 +121,16 @@ impl LinkChange {
     pub(super) fn applied(&self, before: LinkShape) -> Result<LinkShape, String> {
         for (what, value) in [("delay", self.delay), ("jitter", self.jitter)] {
             if value.is_some_and(|value| value.0 > DELAY_MAX) {
-                return Err(format!("{what}: at most {}", humantime::format_duration(DELAY_MAX)));
+                return Err(format!(
+                    "{what}: at most {}",
+                    humantime::format_duration(DELAY_MAX)
+                ));
             }
         }
         if self.rate == Some(0) {
-            return Err("rate: at least one byte per second; to pass no traffic, cut the link".to_owned());
+            return Err(
+                "rate: at least one byte per second; to pass no traffic, cut the link".to_owned(),
+            );
         }
         Ok(LinkShape {
             cut: before.cut || self.cut,
@@ -192,8 +197,15 @@ pub enum ControlError {
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to a lab's supervisor and returns the response.
-pub fn ask(control: &Path, request: LabRequest, timeout: Duration) -> Result<LabResponse, ControlError> {
-    let question = serde_json::to_vec(&RequestEnvelope { version: VERSION, wish: request });
+pub fn ask(
+    control: &Path,
+    request: LabRequest,
+    timeout: Duration,
+) -> Result<LabResponse, ControlError> {
+    let question = serde_json::to_vec(&RequestEnvelope {
+        version: VERSION,
+        wish: request,
+    });
     let exchange = || -> io::Result<String> {
         let mut stream = Stream::connect(control)?;
         stream.set_read_timeout(Some(timeout))?;
@@ -202,11 +214,22 @@ pub fn ask(control: &Path, request: LabRequest, timeout: Duration) -> Result<Lab
         stream.write_all(b"\n")?;
         let mut line = String::new();
         BufReader::new(stream.take(ANSWER_MAX)).read_line(&mut line)?;
-        if line.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(line) }
+        if line.is_empty() {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        } else {
+            Ok(line)
+        }
     };
-    let line = exchange().map_err(|source| ControlError::Silent { path: control.to_owned(), source })?;
-    let strange = |problem: String| ControlError::Strange { path: control.to_owned(), problem };
-    let reply: ResponseEnvelope = serde_json::from_str(&line).map_err(|error| strange(error.to_string()))?;
+    let line = exchange().map_err(|source| ControlError::Silent {
+        path: control.to_owned(),
+        source,
+    })?;
+    let strange = |problem: String| ControlError::Strange {
+        path: control.to_owned(),
+        problem,
+    };
+    let reply: ResponseEnvelope =
+        serde_json::from_str(&line).map_err(|error| strange(error.to_string()))?;
     if reply.version == VERSION {
         Ok(reply.answer)
     } else {
@@ -235,7 +258,10 @@ impl ControlSocket {
         // The socket's folder already excludes other users.
         fs::set_permissions(path, Permissions::from_mode(0o600))?;
         let (queue, receiver) = mpsc::channel(ASKERS_MAX);
-        Ok(Self { receiver, listening: tokio::spawn(listen(listener, queue)) })
+        Ok(Self {
+            receiver,
+            listening: tokio::spawn(listen(listener, queue)),
+        })
     }
 
     /// Returns the next request.
@@ -253,7 +279,9 @@ impl Drop for ControlSocket {
 async fn listen(listener: UnixListener, queue: mpsc::Sender<QueuedRequest>) {
     let places = Arc::new(Semaphore::new(ASKERS_MAX));
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+            return;
+        };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let queue = queue.clone();
@@ -271,7 +299,10 @@ async fn listen(listener: UnixListener, queue: mpsc::Sender<QueuedRequest>) {
     }
 }
 
-async fn handle_connection(stream: UnixStream, queue: &mpsc::Sender<QueuedRequest>) -> io::Result<()> {
+async fn handle_connection(
+    stream: UnixStream,
+    queue: &mpsc::Sender<QueuedRequest>,
+) -> io::Result<()> {
     let (reading, mut writing) = stream.into_split();
     let mut line = Vec::new();
     let mut reading = tokio::io::BufReader::new(reading.take(QUESTION_MAX));
@@ -285,7 +316,10 @@ async fn handle_connection(stream: UnixStream, queue: &mpsc::Sender<QueuedReques
             }
         }
     };
-    let mut reply = serde_json::to_vec(&ResponseEnvelope { version: VERSION, answer })?;
+    let mut reply = serde_json::to_vec(&ResponseEnvelope {
+        version: VERSION,
+        answer,
+    })?;
     reply.push(b'\n');
     timeout(ASKING_MAX, writing.write_all(&reply)).await?
 }
@@ -293,13 +327,17 @@ async fn handle_connection(stream: UnixStream, queue: &mpsc::Sender<QueuedReques
 /// Parses a request line.
 fn parse_request(line: &[u8]) -> Result<LabRequest, String> {
     let Some(line) = line.strip_suffix(b"\n") else {
-        return Err(format!("incomplete request: it must end with a newline within {QUESTION_MAX} bytes"));
+        return Err(format!(
+            "incomplete request: it must end with a newline within {QUESTION_MAX} bytes"
+        ));
     };
     let VersionHeader { version } = serde_json::from_slice(line).map_err(|error| {
         format!("not understood: {error}; a line is {{\"version\":{VERSION},\"wish\":...}}")
     })?;
     if version != VERSION {
-        return Err(format!("version {version} is not understood, only {VERSION}"));
+        return Err(format!(
+            "version {version} is not understood, only {VERSION}"
+        ));
     }
     let question: RequestEnvelope =
         serde_json::from_slice(line).map_err(|error| format!("not understood: {error}"))?;
@@ -315,9 +353,9 @@ async fn dispatch(request: LabRequest, queue: &mpsc::Sender<QueuedRequest>) -> L
     match timeout(ANSWERING_MAX, carried_out).await {
         Ok(Some(answer)) => answer,
         Ok(None) => LabResponse::Refused("the lab is shutting down".to_owned()),
-        Err(_) => {
-            LabResponse::Refused(format!("not done within {ANSWERING_MAX:?}; the request may still complete"))
-        }
+        Err(_) => LabResponse::Refused(format!(
+            "not done within {ANSWERING_MAX:?}; the request may still complete"
+        )),
     }
 }
 
@@ -331,14 +369,24 @@ mod tests {
 
     #[test]
     fn a_line_is_parsed_or_rejected_with_the_reason() {
-        assert_eq!(parse_request(b"{\"version\":1,\"wish\":\"status\"}\n"), Ok(LabRequest::Status));
-        let change =
-            r#"{"version":1,"wish":{"link":{"from":"gra","to":"sbg","delay":"150ms","loss_percent":20}}}"#;
+        assert_eq!(
+            parse_request(b"{\"version\":1,\"wish\":\"status\"}\n"),
+            Ok(LabRequest::Status)
+        );
+        let change = r#"{"version":1,"wish":{"link":{"from":"gra","to":"sbg","delay":"150ms","loss_percent":20}}}"#;
         let Ok(LabRequest::Link(change)) = parse_request(format!("{change}\n").as_bytes()) else {
             panic!("{change}")
         };
-        let shape = change.applied(LinkShape { rate: Some(7), ..LinkShape::default() }).unwrap();
-        assert_eq!((shape.delay, shape.rate, shape.cut), (Duration::from_millis(150), Some(7), false));
+        let shape = change
+            .applied(LinkShape {
+                rate: Some(7),
+                ..LinkShape::default()
+            })
+            .unwrap();
+        assert_eq!(
+            (shape.delay, shape.rate, shape.cut),
+            (Duration::from_millis(150), Some(7), false)
+        );
         assert_eq!(shape.loss, LossPercent::try_from(20).unwrap());
 
         assert!(refused("").contains("newline"));
@@ -363,13 +411,38 @@ mod tests {
             rate: None,
             loss_percent: None,
         };
-        let before = LinkShape { cut: true, ..LinkShape::default() };
+        let before = LinkShape {
+            cut: true,
+            ..LinkShape::default()
+        };
         assert_eq!(change.applied(before), Ok(before), "unnamed leftovers stay");
         let long = Some(HumanDuration(Duration::from_secs(61)));
-        assert!(LinkChange { delay: long, ..change.clone() }.applied(before).unwrap_err().contains("1m"));
         assert!(
-            LinkChange { jitter: long, ..change.clone() }.applied(before).unwrap_err().contains("jitter")
+            LinkChange {
+                delay: long,
+                ..change.clone()
+            }
+            .applied(before)
+            .unwrap_err()
+            .contains("1m")
         );
-        assert!(LinkChange { rate: Some(0), ..change }.applied(before).unwrap_err().contains("cut"));
+        assert!(
+            LinkChange {
+                jitter: long,
+                ..change.clone()
+            }
+            .applied(before)
+            .unwrap_err()
+            .contains("jitter")
+        );
+        assert!(
+            LinkChange {
+                rate: Some(0),
+                ..change
+            }
+            .applied(before)
+            .unwrap_err()
+            .contains("cut")
+        );
     }
 }

@@ -73,7 +73,14 @@ fn others(known: &[LabName]) -> String {
     if known.is_empty() {
         return ", and no other".to_owned();
     }
-    format!("; there are: {}", known.iter().map(LabName::as_str).collect::<Vec<_>>().join(", "))
+    format!(
+        "; there are: {}",
+        known
+            .iter()
+            .map(LabName::as_str)
+            .collect::<Vec<_>>()
+            .join(", ")
+    )
 }
 
 /// A lab's registry record. It is written before any of the lab's resources are created.
@@ -141,7 +148,11 @@ impl LabRegistry {
     pub fn open_log(&self, name: &LabName) -> Result<File, LabRegistryError> {
         self.make_root()?;
         let path = self.log(name);
-        let opened = File::options().create(true).append(true).mode(0o600).open(&path);
+        let opened = File::options()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(&path);
         opened.map_err(|source| LabRegistryError::Io { path, source })
     }
 
@@ -155,7 +166,10 @@ impl LabRegistry {
 
     /// Returns all registered labs, sorted by name.
     pub fn labs(&self) -> Result<Vec<RegisteredLab>, LabRegistryError> {
-        let failed = |source| LabRegistryError::Io { path: self.root.clone(), source };
+        let failed = |source| LabRegistryError::Io {
+            path: self.root.clone(),
+            source,
+        };
         let entries = match fs::read_dir(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(failed)?,
@@ -163,7 +177,10 @@ impl LabRegistry {
         let mut names = BTreeSet::new();
         for entry in entries {
             let entry = entry.map_err(failed)?;
-            let name = entry.file_name().to_str().and_then(|name| LabName::new(name).ok());
+            let name = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| LabName::new(name).ok());
             names.extend(name.filter(|_| entry.file_type().is_ok_and(|kind| kind.is_dir())));
         }
         names.into_iter().map(|name| self.read(name)).collect()
@@ -175,7 +192,10 @@ impl LabRegistry {
             return self.read(name.clone());
         }
         let known = self.labs()?.into_iter().map(|found| found.name).collect();
-        Err(LabRegistryError::Unknown { name: name.clone(), known })
+        Err(LabRegistryError::Unknown {
+            name: name.clone(),
+            known,
+        })
     }
 
     fn read(&self, name: LabName) -> Result<RegisteredLab, LabRegistryError> {
@@ -185,19 +205,29 @@ impl LabRegistry {
             Err(source) => return Err(LabRegistryError::Io { path, source }),
             Ok(file) => {
                 let mut text = String::new();
-                let damaged = |problem: String| LabRegistryError::Damaged { path: path.clone(), problem };
+                let damaged = |problem: String| LabRegistryError::Damaged {
+                    path: path.clone(),
+                    problem,
+                };
                 file.take(RECORD_BYTES_MAX)
                     .read_to_string(&mut text)
                     .map_err(|error| damaged(error.to_string()))?;
                 let record: Record =
                     serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
                 if record.version != VERSION {
-                    return Err(damaged(format!("version {}, not {VERSION}", record.version)));
+                    return Err(damaged(format!(
+                        "version {}, not {VERSION}",
+                        record.version
+                    )));
                 }
                 Some(record)
             }
         };
-        Ok(RegisteredLab { name, record, register: self.clone() })
+        Ok(RegisteredLab {
+            name,
+            record,
+            register: self.clone(),
+        })
     }
 
     /// Claims a name for this process's lab. Removes the leftovers of a killed lab with that name.
@@ -206,7 +236,10 @@ impl LabRegistry {
         match self.find(name) {
             Ok(found) if found.is_supervised() => {
                 let pid = found.record.map_or(0, |record| record.supervisor.pid);
-                return Err(LabRegistryError::Taken { name: name.clone(), pid });
+                return Err(LabRegistryError::Taken {
+                    name: name.clone(),
+                    pid,
+                });
             }
             Ok(found) => {
                 found.remove_locked()?;
@@ -215,9 +248,17 @@ impl LabRegistry {
             Err(error) => return Err(error),
         }
         let folder = self.folder(name);
-        let failed = |source| LabRegistryError::Io { path: folder.clone(), source };
-        DirBuilder::new().mode(0o700).create(&folder).map_err(failed)?;
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let failed = |source| LabRegistryError::Io {
+            path: folder.clone(),
+            source,
+        };
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&folder)
+            .map_err(failed)?;
+        let since = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let record = Record {
             version: VERSION,
             supervisor: ProcessIdentity::own().map_err(failed)?,
@@ -233,30 +274,45 @@ impl LabRegistry {
             return Err(failed(source));
         }
         drop(lock);
-        let found =
-            RegisteredLab { name: name.clone(), record: Some(record.clone()), register: self.clone() };
+        let found = RegisteredLab {
+            name: name.clone(),
+            record: Some(record.clone()),
+            register: self.clone(),
+        };
         Ok(LabClaim { found, record })
     }
 
     fn make_root(&self) -> Result<(), LabRegistryError> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.root);
-        made.map_err(|source| LabRegistryError::Io { path: self.root.clone(), source })
+        let made = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.root);
+        made.map_err(|source| LabRegistryError::Io {
+            path: self.root.clone(),
+            source,
+        })
     }
 
     /// Locks the registry until the returned file is dropped.
     fn lock(&self) -> Result<File, LabRegistryError> {
         self.make_root()?;
         let path = self.root.join(LOCK);
-        let opened = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
+        let opened = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(&path);
         let locked = opened.and_then(|file| file.lock().map(|()| file));
         locked.map_err(|source| LabRegistryError::Io { path, source })
     }
 
     fn forget(&self, name: &LabName) -> Result<(), LabRegistryError> {
         let folder = self.folder(name);
-        for (path, removed) in
-            [(folder.clone(), fs::remove_dir_all(&folder)), (self.log(name), fs::remove_file(self.log(name)))]
-        {
+        for (path, removed) in [
+            (folder.clone(), fs::remove_dir_all(&folder)),
+            (self.log(name), fs::remove_file(self.log(name))),
+        ] {
             match removed {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
                     return Err(LabRegistryError::Io { path, source });
@@ -271,7 +327,9 @@ impl LabRegistry {
 impl RegisteredLab {
     /// Whether the lab's supervisor is running.
     pub fn is_supervised(&self) -> bool {
-        self.record.as_ref().is_some_and(|record| record.supervisor.is_alive())
+        self.record
+            .as_ref()
+            .is_some_and(|record| record.supervisor.is_alive())
     }
 
     pub fn folder(&self) -> PathBuf {
@@ -300,7 +358,9 @@ impl RegisteredLab {
 
     /// Returns the lab's namespaces that exist.
     pub fn namespaces(&self) -> Vec<String> {
-        self.record.as_ref().map_or_else(Vec::new, |record| leftovers::namespaces(record.supervisor.pid))
+        self.record.as_ref().map_or_else(Vec::new, |record| {
+            leftovers::namespaces(record.supervisor.pid)
+        })
     }
 
     /// Removes the leftovers of a lab whose supervisor has died. Has no effect if the supervisor is running.
@@ -316,15 +376,24 @@ impl RegisteredLab {
 
     fn remove_locked(&self) -> Result<LabCleanupResult, LabRegistryError> {
         // If the PID was reused, the namespaces named after it may belong to the new process's lab. Leave them alone then.
-        let is_free =
-            self.record.as_ref().is_some_and(|record| ProcessIdentity::of(record.supervisor.pid).is_none());
-        let namespaces = if is_free { self.namespaces() } else { Vec::new() };
+        let is_free = self
+            .record
+            .as_ref()
+            .is_some_and(|record| ProcessIdentity::of(record.supervisor.pid).is_none());
+        let namespaces = if is_free {
+            self.namespaces()
+        } else {
+            Vec::new()
+        };
         let left = leftovers::kill_processes_in(&namespaces);
         for namespace in &namespaces {
             leftovers::remove(namespace);
         }
         self.register.forget(&self.name)?;
-        Ok(LabCleanupResult { namespaces: namespaces.len(), left })
+        Ok(LabCleanupResult {
+            namespaces: namespaces.len(),
+            left,
+        })
     }
 }
 
@@ -349,7 +418,9 @@ impl LabClaim {
 impl Drop for LabClaim {
     fn drop(&mut self) {
         let register = &self.found.register;
-        let forgotten = register.lock().and_then(|_lock| register.forget(&self.found.name));
+        let forgotten = register
+            .lock()
+            .and_then(|_lock| register.forget(&self.found.name));
         if let Err(error) = forgotten {
             tracing::warn!(%error, "lab files could not be removed");
         }
@@ -359,7 +430,12 @@ impl Drop for LabClaim {
 /// Writes a file atomically.
 fn write_atomically(path: &Path, text: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
-    let mut file = File::options().create(true).write(true).truncate(true).mode(0o600).open(&new)?;
+    let mut file = File::options()
+        .create(true)
+        .write(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&new)?;
     file.write_all(text)?;
     fs::rename(&new, path)
 }

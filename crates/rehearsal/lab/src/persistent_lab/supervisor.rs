@@ -1,6 +1,8 @@
 //! The supervisor of a lab: the process that owns the cluster and handles requests one at a time.
 
-use super::control::{ControlSocket, LabRequest, LabResponse, LinkChange, ProcessAction, QueuedRequest};
+use super::control::{
+    ControlSocket, LabRequest, LabResponse, LinkChange, ProcessAction, QueuedRequest,
+};
 use super::registry::{LabClaim, Record, RegisteredLab};
 use super::status::{HostStatus, LabStatus, LinkStatus, ProcessStatus};
 use crate::lab::host_kernel::HostKernel;
@@ -34,7 +36,13 @@ impl LabSupervisor {
     /// Takes over a running cluster in a lab, under a registered name.
     pub fn new(cluster: Cluster, lab: Arc<LabNetwork>, claim: &LabClaim) -> Result<Self, LabError> {
         let kernels = cluster.kernels()?.into_iter().collect();
-        Ok(Self { cluster, lab, found: claim.found().clone(), record: claim.record().clone(), kernels })
+        Ok(Self {
+            cluster,
+            lab,
+            found: claim.found().clone(),
+            record: claim.record().clone(),
+            kernels,
+        })
     }
 
     /// Returns the cluster's layout.
@@ -90,22 +98,36 @@ impl LabSupervisor {
     }
 
     fn heal_all(&self) -> Result<String, String> {
-        self.cluster.heal_links().map_err(|error| error.to_string())?;
+        self.cluster
+            .heal_links()
+            .map_err(|error| error.to_string())?;
         Ok("all links are restored".to_owned())
     }
 
     fn set_host(&self, name: &str, cut: bool) -> Result<String, String> {
-        let done = if cut { self.lab.cut_host(name) } else { self.lab.heal_host(name) };
+        let done = if cut {
+            self.lab.cut_host(name)
+        } else {
+            self.lab.heal_host(name)
+        };
         self.describe_change(name, done, if cut { "cut off" } else { "on the network" })
     }
 
     /// Returns the response to a change of a host's network.
-    fn describe_change(&self, name: &str, done: Result<(), LabError>, state: &str) -> Result<String, String> {
+    fn describe_change(
+        &self,
+        name: &str,
+        done: Result<(), LabError>,
+        state: &str,
+    ) -> Result<String, String> {
         done.map_err(|error| match error {
             LabError::NoHost(_) => {
                 let hosts = self.record.hosts.iter().filter(|host| host.site.is_some());
                 let hosts: Vec<_> = hosts.map(|host| host.name.as_str()).collect();
-                format!("there is no host `{name}` that can be cut off; there are: {}", hosts.join(", "))
+                format!(
+                    "there is no host `{name}` that can be cut off; there are: {}",
+                    hosts.join(", ")
+                )
             }
             other => other.to_string(),
         })?;
@@ -125,10 +147,15 @@ impl LabSupervisor {
         let all = self.cluster.processes();
         let Some(process) = all.iter().find(|process| display_name(process) == name) else {
             let names: Vec<_> = all.iter().map(display_name).collect();
-            return Err(format!("there is no process `{name}`; there are: {}", names.join(", ")));
+            return Err(format!(
+                "there is no process `{name}`; there are: {}",
+                names.join(", ")
+            ));
         };
         if !self.cluster.runs(process) && act != ProcessAction::Start {
-            return Err(format!("{process} does not run; `twinsite lab start {name}` starts it"));
+            return Err(format!(
+                "{process} does not run; `twinsite lab start {name}` starts it"
+            ));
         }
         let done = match act {
             ProcessAction::Kill => self.cluster.kill(process).await,
@@ -148,7 +175,11 @@ impl LabSupervisor {
 
     /// Waits up to [`COMMAND_TIMEOUT`] for a process to reach `wanted`, and returns its state. A signal takes
     /// effect only when each thread is next scheduled.
-    async fn wait_for_state(&mut self, process: &ProcessName, wanted: ProcessState) -> ProcessState {
+    async fn wait_for_state(
+        &mut self,
+        process: &ProcessName,
+        wanted: ProcessState,
+    ) -> ProcessState {
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         loop {
             let now = self.process(process).state;
@@ -164,18 +195,29 @@ impl LabSupervisor {
         let hosts = places.into_iter().map(|place| {
             let processes = self.cluster.processes().into_iter();
             let processes = processes.filter(|process| process.host() == place.name);
-            let processes =
-                processes.collect::<Vec<_>>().iter().map(|process| self.process(process)).collect();
+            let processes = processes
+                .collect::<Vec<_>>()
+                .iter()
+                .map(|process| self.process(process))
+                .collect();
             let name = NodeName::new(place.name.as_str()).ok();
             let kernel = name.and_then(|name| self.kernels.get_mut(&name));
             // If the kernel cannot be queried, the address's state is unknown.
             let floating = kernel.and_then(|kernel| kernel.address_state_with_listener().ok());
             let is_cut = self.lab.is_cut(&place.name);
             let faults = self.lab.partial_faults(&place.name);
-            HostStatus { place, processes, is_cut, faults, floating }
+            HostStatus {
+                place,
+                processes,
+                is_cut,
+                faults,
+                floating,
+            }
         });
         let hosts = hosts.collect();
-        let links = self.pairs().map(|(from, to)| LinkStatus::of(from, to, self.cluster.link(from, to)));
+        let links = self
+            .pairs()
+            .map(|(from, to)| LinkStatus::of(from, to, self.cluster.link(from, to)));
         LabStatus {
             name: self.found.name.clone(),
             pid: self.record.supervisor.pid,
@@ -191,7 +233,11 @@ impl LabSupervisor {
     }
 
     fn process(&mut self, process: &ProcessName) -> ProcessStatus {
-        let pid = if self.cluster.runs(process) { self.cluster.pids().of(process) } else { None };
+        let pid = if self.cluster.runs(process) {
+            self.cluster.pids().of(process)
+        } else {
+            None
+        };
         ProcessStatus {
             name: display_name(process),
             pid,
@@ -207,6 +253,8 @@ fn display_name(process: &ProcessName) -> String {
         ProcessName::Guardian(node) => format!("{node}/guardian"),
         ProcessName::ManagedRedis(node) => format!("{node}/redis"),
         ProcessName::Endpoint(node) => format!("{node}/redis-endpoint"),
-        ProcessName::Node(_) | ProcessName::Instance(_) | ProcessName::Redis => process.host().to_owned(),
+        ProcessName::Node(_) | ProcessName::Instance(_) | ProcessName::Redis => {
+            process.host().to_owned()
+        }
     }
 }

@@ -17,7 +17,13 @@ use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice}
 use twinsite_model::Profile;
 
 fn layout() -> Layout {
-    Layout::on(NetworkMode::Lab, 0, Profile::Wan, &ClusterShape::default(), StoreChoice::Embedded)
+    Layout::on(
+        NetworkMode::Lab,
+        0,
+        Profile::Wan,
+        &ClusterShape::default(),
+        StoreChoice::Embedded,
+    )
 }
 
 fn name(name: &str) -> LabName {
@@ -41,11 +47,30 @@ fn a_name_is_taken_once_and_given_back() {
     let claim = register.claim(&name("one"), &layout()).unwrap();
     let found = register.find(&name("one")).unwrap();
     assert!(found.is_supervised() && found == *claim.found());
-    assert_eq!(found.record.as_ref().unwrap().host("gra-1").unwrap().address.to_string(), "10.88.1.1");
-    assert_eq!(fs::metadata(found.folder()).unwrap().permissions().mode() & 0o777, 0o700);
+    assert_eq!(
+        found
+            .record
+            .as_ref()
+            .unwrap()
+            .host("gra-1")
+            .unwrap()
+            .address
+            .to_string(),
+        "10.88.1.1"
+    );
+    assert_eq!(
+        fs::metadata(found.folder()).unwrap().permissions().mode() & 0o777,
+        0o700
+    );
 
-    let taken = register.claim(&name("one"), &layout()).unwrap_err().to_string();
-    assert!(taken.contains("up already") && taken.contains(&std::process::id().to_string()), "{taken}");
+    let taken = register
+        .claim(&name("one"), &layout())
+        .unwrap_err()
+        .to_string();
+    assert!(
+        taken.contains("up already") && taken.contains(&std::process::id().to_string()),
+        "{taken}"
+    );
     assert_eq!(
         found.remove().unwrap(),
         LabCleanupResult::default(),
@@ -80,7 +105,11 @@ fn leftovers_of_a_killed_supervisor_are_removed() {
     let register = LabRegistry::at(folder.path());
     let found = leave(&register, &name("one"));
     assert!(!found.is_supervised());
-    assert_eq!(found.remove().unwrap(), LabCleanupResult::default(), "it had no namespaces");
+    assert_eq!(
+        found.remove().unwrap(),
+        LabCleanupResult::default(),
+        "it had no namespaces"
+    );
     assert!(!found.folder().exists());
     assert_eq!(
         found.remove().unwrap(),
@@ -92,7 +121,10 @@ fn leftovers_of_a_killed_supervisor_are_removed() {
     let claim = register.claim(&name("one"), &layout()).unwrap();
     assert!(claim.found().is_supervised());
     assert_eq!(found.remove().unwrap(), LabCleanupResult::default());
-    assert!(claim.found().folder().exists(), "a name that another lab now uses is not removed");
+    assert!(
+        claim.found().folder().exists(),
+        "a name that another lab now uses is not removed"
+    );
 }
 
 #[test]
@@ -106,10 +138,18 @@ fn a_damaged_record_is_never_removed() {
     newer["version"] = json!(2);
     let mut richer = good;
     richer["color"] = json!("blue");
-    for text in [String::new(), "{".to_owned(), newer.to_string(), richer.to_string()] {
+    for text in [
+        String::new(),
+        "{".to_owned(),
+        newer.to_string(),
+        richer.to_string(),
+    ] {
         fs::write(&path, text).unwrap();
         let error = register.find(&name("one")).unwrap_err().to_string();
-        assert!(error.contains("lab.json") && error.contains("another version"), "{error}");
+        assert!(
+            error.contains("lab.json") && error.contains("another version"),
+            "{error}"
+        );
         register.claim(&name("one"), &layout()).unwrap_err();
         found.remove().unwrap_err();
         assert!(path.exists());
@@ -135,11 +175,17 @@ async fn malformed_requests_are_rejected_without_side_effects() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("control");
     let mut socket = ControlSocket::listen(&path).unwrap();
-    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let supervisor = tokio::spawn(async move {
         let mut lab_requests = Vec::new();
         while let Some(queued) = socket.next().await {
-            queued.answer.send(LabResponse::Done("done".to_owned())).unwrap();
+            queued
+                .answer
+                .send(LabResponse::Done("done".to_owned()))
+                .unwrap();
             lab_requests.push(queued.request.clone());
             if queued.request == LabRequest::Down {
                 break;
@@ -149,14 +195,22 @@ async fn malformed_requests_are_rejected_without_side_effects() {
     });
     let asking = tokio::task::spawn_blocking(move || {
         let long = vec![b'x'; 100_000];
-        let nonsense: [&[u8]; 6] =
-            [b"", b"\n", b"\xff\xfe\n", b"{\"version\":1,\"wish\":\"status\"}", b"[1,2]\n", &long];
+        let nonsense: [&[u8]; 6] = [
+            b"",
+            b"\n",
+            b"\xff\xfe\n",
+            b"{\"version\":1,\"wish\":\"status\"}",
+            b"[1,2]\n",
+            &long,
+        ];
         for bytes in nonsense {
             let reply = send_raw(&path, bytes);
             assert!(reply["answer"]["refused"].is_string(), "{reply}");
         }
         // Clients that connect and stay silent do not block the others.
-        let silent: Vec<_> = (0..8).map(|_| UnixStream::connect(&path).unwrap()).collect();
+        let silent: Vec<_> = (0..8)
+            .map(|_| UnixStream::connect(&path).unwrap())
+            .collect();
         let done = LabResponse::Done("done".to_owned());
         // One after the other, the silent clients would take 40 s.
         let timeout = twinsite_test_support::time_limit(Duration::from_secs(2));
@@ -166,8 +220,13 @@ async fn malformed_requests_are_rejected_without_side_effects() {
         path
     });
     let path = asking.await.unwrap();
-    assert_eq!(supervisor.await.unwrap(), [LabRequest::HealAll, LabRequest::Down], "and no invalid entry");
-    let gone = tokio::task::spawn_blocking(move || ask(&path, LabRequest::Status, Duration::from_secs(2)));
+    assert_eq!(
+        supervisor.await.unwrap(),
+        [LabRequest::HealAll, LabRequest::Down],
+        "and no invalid entry"
+    );
+    let gone =
+        tokio::task::spawn_blocking(move || ask(&path, LabRequest::Status, Duration::from_secs(2)));
     let gone = gone.await.unwrap().unwrap_err().to_string();
     assert!(gone.contains("does not answer"), "{gone}");
 }

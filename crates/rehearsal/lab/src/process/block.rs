@@ -25,14 +25,20 @@ impl LoopbackBlock {
     /// Claims a free block by binding an abstract socket. Only one socket can have the name, and the kernel
     /// frees it when the socket closes.
     pub fn claim() -> Result<Self, NoFreeBlockError> {
-        BLOCKS.into_iter().find_map(Self::claim_number).ok_or(NoFreeBlockError)
+        BLOCKS
+            .into_iter()
+            .find_map(Self::claim_number)
+            .ok_or(NoFreeBlockError)
     }
 
     fn claim_number(number: u8) -> Option<Self> {
         let address = SocketAddr::from_abstract_name(format!("twinsite/demo/{number}")).ok()?;
         let claim = UnixListener::bind_addr(&address).ok()?;
         // The processes of a killed run outlive its claim for a moment.
-        (!has_listener(number)).then_some(Self { number, _claim: claim })
+        (!has_listener(number)).then_some(Self {
+            number,
+            _claim: claim,
+        })
     }
 
     /// The block's number: `P` of `127.P.0.0/16`.
@@ -44,11 +50,15 @@ impl LoopbackBlock {
 /// Whether any process listens at an address of a block.
 fn has_listener(block: u8) -> bool {
     const LISTEN: &str = "0A";
-    let Ok(table) = File::open("/proc/thread-self/net/tcp") else { return false };
+    let Ok(table) = File::open("/proc/thread-self/net/tcp") else {
+        return false;
+    };
     // The kernel lists the listeners first.
     let mut listeners = BufReader::new(table).lines().skip(1).map_while(|line| {
         let line = line.ok()?;
-        let [_, local, _, LISTEN, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        let [_, local, _, LISTEN, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
+        };
         u32::from_str_radix(local.split(':').next()?, 16).ok()
     });
     listeners.any(|address| address.to_ne_bytes().starts_with(&[127, block]))
@@ -76,11 +86,18 @@ mod tests {
         assert!(LoopbackBlock::claim_number(second.number()).is_none());
 
         // Other runs would take a low number as soon as it is free.
-        let number = BLOCKS.rev().find_map(LoopbackBlock::claim_number).unwrap().number();
+        let number = BLOCKS
+            .rev()
+            .find_map(LoopbackBlock::claim_number)
+            .unwrap()
+            .number();
         // A child of another test has a copy of the socket until it executes its program.
         let dropped = Instant::now();
         while LoopbackBlock::claim_number(number).is_none() {
-            assert!(dropped.elapsed() < Duration::from_secs(30), "the block stays claimed");
+            assert!(
+                dropped.elapsed() < Duration::from_secs(30),
+                "the block stays claimed"
+            );
             std::thread::yield_now();
         }
     }

@@ -33,7 +33,10 @@ impl PidTable {
     /// All running processes.
     pub fn all(&self) -> Vec<(ProcessName, u32)> {
         let table = self.0.lock();
-        table.iter().map(|(name, pid)| (name.clone(), *pid)).collect()
+        table
+            .iter()
+            .map(|(name, pid)| (name.clone(), *pid))
+            .collect()
     }
 
     /// Returns a running process's PID.
@@ -78,7 +81,9 @@ impl RunningChild {
     }
 
     fn pid(&self) -> Option<Pid> {
-        self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
+        self.child
+            .id()
+            .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
     }
 }
 
@@ -99,9 +104,15 @@ impl Children {
         let mut command = Command::new("/bin/sh");
         // `kill 0` means the whole group, the shell included; frozen members too.
         command.args(["-c", "cat >/dev/null 2>&1; kill -KILL 0"]);
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0);
         let reaper = RunningChild::new(command.spawn()?, Path::new(""));
-        let group = reaper.pid().ok_or_else(|| io::Error::other("the reaper exited immediately"))?;
+        let group = reaper
+            .pid()
+            .ok_or_else(|| io::Error::other("the reaper exited immediately"))?;
         Ok(Self {
             reaper,
             group,
@@ -125,13 +136,27 @@ impl Children {
         log: &Path,
         with_stdin: bool,
     ) -> Result<(), ProcessError> {
-        let program = command.as_std().get_program().to_string_lossy().into_owned();
-        let failed = |source| ProcessError::Spawn { process: name.clone(), program, source };
+        let program = command
+            .as_std()
+            .get_program()
+            .to_string_lossy()
+            .into_owned();
+        let failed = |source| ProcessError::Spawn {
+            process: name.clone(),
+            program,
+            source,
+        };
         let output = fs::OpenOptions::new().create(true).append(true).open(log);
         let spawned = output.and_then(|output| {
-            command.stdin(if with_stdin { Stdio::piped() } else { Stdio::null() });
+            command.stdin(if with_stdin {
+                Stdio::piped()
+            } else {
+                Stdio::null()
+            });
             command.stdout(output.try_clone()?).stderr(output);
-            command.process_group(self.group.as_raw_nonzero().get()).kill_on_drop(true);
+            command
+                .process_group(self.group.as_raw_nonzero().get())
+                .kill_on_drop(true);
             command.spawn()
         });
         let child = spawned.map_err(failed)?;
@@ -140,13 +165,16 @@ impl Children {
         }
 
         self.note_exits();
-        self.running.insert(name.clone(), RunningChild::new(child, log));
+        self.running
+            .insert(name.clone(), RunningChild::new(child, log));
         Ok(())
     }
 
     /// Whether the process runs (or is frozen).
     pub fn runs(&mut self, name: &ProcessName) -> bool {
-        self.running.get_mut(name).is_some_and(|running| matches!(running.child.try_wait(), Ok(None)))
+        self.running
+            .get_mut(name)
+            .is_some_and(|running| matches!(running.child.try_wait(), Ok(None)))
     }
 
     /// Returns how long a process has run without interruption, or `None` if it is dead or frozen.
@@ -186,8 +214,14 @@ impl Children {
     }
 
     fn note_exits(&mut self) {
-        for (name, running) in self.running.iter_mut().filter(|(_, running)| !running.is_exit_noted) {
-            let Ok(Some(status)) = running.child.try_wait() else { continue };
+        for (name, running) in self
+            .running
+            .iter_mut()
+            .filter(|(_, running)| !running.is_exit_noted)
+        {
+            let Ok(Some(status)) = running.child.try_wait() else {
+                continue;
+            };
             running.is_exit_noted = true;
 
             let was_killed = status.signal() == Some(Signal::KILL.as_raw());
@@ -201,7 +235,9 @@ impl Children {
     /// permission.
     pub(super) fn change_nice(&self, name: &ProcessName, step: i32) {
         if let Some(pid) = self.running.get(name).and_then(RunningChild::pid) {
-            getpriority_process(None).and_then(|own| setpriority_process(Some(pid), own + step)).ok();
+            getpriority_process(None)
+                .and_then(|own| setpriority_process(Some(pid), own + step))
+                .ok();
         }
     }
 
@@ -209,8 +245,13 @@ impl Children {
     pub fn signal(&mut self, name: &ProcessName, signal: Signal) -> Result<(), ProcessError> {
         self.note_exits();
 
-        let running = self.running.get_mut(name).ok_or_else(|| ProcessError::Unknown(name.clone()))?;
-        let Some(pid) = running.pid() else { return Ok(()) };
+        let running = self
+            .running
+            .get_mut(name)
+            .ok_or_else(|| ProcessError::Unknown(name.clone()))?;
+        let Some(pid) = running.pid() else {
+            return Ok(());
+        };
         running.may_be_killed |= matches!(signal, Signal::STOP | Signal::KILL);
         match signal {
             Signal::STOP => running.since = None,
@@ -238,7 +279,9 @@ impl Children {
             return Ok(None);
         }
         self.signal(name, signal)?;
-        let Some(mut running) = self.running.remove(name) else { return Ok(None) };
+        let Some(mut running) = self.running.remove(name) else {
+            return Ok(None);
+        };
         let waited = tokio::time::timeout(timeout, running.child.wait()).await;
         self.pids.change(|table| {
             table.remove(name);
@@ -246,8 +289,16 @@ impl Children {
         if let Ok(status) = waited {
             status.map(Some).map_err(|source| failed(name, source))
         } else {
-            running.child.start_kill().map_err(|source| failed(name, source))?;
-            running.child.wait().await.map(Some).map_err(|source| failed(name, source))
+            running
+                .child
+                .start_kill()
+                .map_err(|source| failed(name, source))?;
+            running
+                .child
+                .wait()
+                .await
+                .map(Some)
+                .map_err(|source| failed(name, source))
         }
     }
 
@@ -276,11 +327,16 @@ impl Drop for Children {
 }
 
 fn failed(name: &ProcessName, source: io::Error) -> ProcessError {
-    ProcessError::Signal { process: name.clone(), source }
+    ProcessError::Signal {
+        process: name.clone(),
+        source,
+    }
 }
 
 fn tail(log: &Path) -> String {
     let text = fs::read(log).unwrap_or_default();
     let start = text.len().saturating_sub(TAIL_BYTES);
-    String::from_utf8_lossy(&text[start..]).trim_end().to_owned()
+    String::from_utf8_lossy(&text[start..])
+        .trim_end()
+        .to_owned()
 }

@@ -112,8 +112,18 @@ impl Cluster {
         progress: &mut (dyn FnMut(StartupProgress) + Send),
     ) -> Result<Self, ProcessError> {
         let block = Arc::new(LoopbackBlock::claim()?);
-        let ground = if options.lab.is_some() { NetworkMode::Lab } else { NetworkMode::Loopback };
-        let mut layout = Layout::on(ground, block.number(), options.profile, &options.shape, options.store);
+        let ground = if options.lab.is_some() {
+            NetworkMode::Lab
+        } else {
+            NetworkMode::Loopback
+        };
+        let mut layout = Layout::on(
+            ground,
+            block.number(),
+            options.profile,
+            &options.shape,
+            options.store,
+        );
         if let Some(lab) = &options.lab {
             layout.cluster = lab.cluster().clone();
         }
@@ -123,11 +133,15 @@ impl Cluster {
             let made = tempfile::Builder::new()
                 .prefix("twinsite-")
                 .tempdir()
-                .map_err(|source| FilesError::Write { path: std::env::temp_dir(), source })?;
+                .map_err(|source| FilesError::Write {
+                    path: std::env::temp_dir(),
+                    source,
+                })?;
             (made.path().to_owned(), Some(made))
         };
         // The path must be absolute, because processes may have different working directories.
-        let root = std::path::absolute(&root).map_err(|source| FilesError::Write { path: root, source })?;
+        let root = std::path::absolute(&root)
+            .map_err(|source| FilesError::Write { path: root, source })?;
         let files = Files::new(root);
         if options.shape.https {
             // If the working directory is unknown, keep the path; the nodes report any problem with it.
@@ -141,7 +155,9 @@ impl Cluster {
         files.write(&layout, provider.as_ref().map(LabProvider::access).as_ref())?;
         let mut webhook = None;
         if options.lab.is_some() {
-            let started = Webhook::start(layout.outside()).await.map_err(ProcessError::Webhook)?;
+            let started = Webhook::start(layout.outside())
+                .await
+                .map_err(ProcessError::Webhook)?;
             files.write_webhook(&webhook.insert(started).url())?;
         }
         let disks = match (&options.lab, options.shape.disk_mib) {
@@ -150,8 +166,12 @@ impl Cluster {
         };
         let children = Children::new().map_err(ProcessError::Reaper)?;
         let holder = holder(&layout, children.pids().clone());
-        let wan =
-            Wan::start(&layout.relayed_addresses(), &layout.floating_relayed_addresses(), &holder, &block)?;
+        let wan = Wan::start(
+            &layout.relayed_addresses(),
+            &layout.floating_relayed_addresses(),
+            &holder,
+            &block,
+        )?;
         let mut cluster = Self {
             layout,
             files,
@@ -171,7 +191,10 @@ impl Cluster {
         };
         if let Err(error) = cluster.bring_up(progress).await {
             // The message names the logs.
-            cluster.temporary.iter_mut().for_each(|folder| folder.disable_cleanup(true));
+            cluster
+                .temporary
+                .iter_mut()
+                .for_each(|folder| folder.disable_cleanup(true));
             return Err(error);
         }
         Ok(cluster)
@@ -187,22 +210,50 @@ impl Cluster {
         let logs = self.files.root().to_owned();
         // An exit during startup is an error, whose cause is in the process's log.
         let mut none_has_ended = || self.children.ended().map_or(Ok(()), Err);
-        readiness::wait(&self.layout, &logs, READY_TIMEOUT, &mut none_has_ended, progress).await
+        readiness::wait(
+            &self.layout,
+            &logs,
+            READY_TIMEOUT,
+            &mut none_has_ended,
+            progress,
+        )
+        .await
     }
 
     /// Returns all processes of the cluster in start order, dependencies first.
     pub fn processes(&self) -> Vec<ProcessName> {
         let redis = (self.layout.store == StoreChoice::OwnRedis).then_some(ProcessName::Redis);
-        let instances = self.layout.instances.iter().map(|one| ProcessName::Instance(one.name.clone()));
+        let instances = self
+            .layout
+            .instances
+            .iter()
+            .map(|one| ProcessName::Instance(one.name.clone()));
         let nodes = self.layout.nodes.iter().flat_map(|node| {
-            let guardian = node.kind.votes().then(|| ProcessName::Guardian(node.name.clone()));
-            guardian.into_iter().chain([ProcessName::Node(node.name.clone())])
+            let guardian = node
+                .kind
+                .votes()
+                .then(|| ProcessName::Guardian(node.name.clone()));
+            guardian
+                .into_iter()
+                .chain([ProcessName::Node(node.name.clone())])
         });
-        let managed =
-            self.layout.managed_servers().map(|(node, _)| ProcessName::ManagedRedis(node.name.clone()));
-        let endpoints = self.layout.nodes.iter().filter(|node| self.layout.endpoint(node).is_some());
+        let managed = self
+            .layout
+            .managed_servers()
+            .map(|(node, _)| ProcessName::ManagedRedis(node.name.clone()));
+        let endpoints = self
+            .layout
+            .nodes
+            .iter()
+            .filter(|node| self.layout.endpoint(node).is_some());
         let endpoints = endpoints.map(|node| ProcessName::Endpoint(node.name.clone()));
-        redis.into_iter().chain(managed).chain(endpoints).chain(instances).chain(nodes).collect()
+        redis
+            .into_iter()
+            .chain(managed)
+            .chain(endpoints)
+            .chain(instances)
+            .chain(nodes)
+            .collect()
     }
 
     /// Returns the placement and addresses of the cluster's parts.
@@ -244,7 +295,9 @@ impl Cluster {
     /// because a routed address is on all hosts.
     pub fn kernels(&self) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
         let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
-        lab.map_or(Ok(Vec::new()), |lab| host_kernel::of_owners(&self.layout, lab.hosts()))
+        lab.map_or(Ok(Vec::new()), |lab| {
+            host_kernel::of_owners(&self.layout, lab.hosts())
+        })
     }
 
     /// The provider that routes the floating address, if one does.
@@ -267,7 +320,14 @@ impl Cluster {
     /// Waits until everything visible from outside is healthy. Restarts processes that exit meanwhile.
     pub async fn wait_healthy(&mut self, timeout: Duration) -> Result<(), ProcessError> {
         let (layout, logs) = (self.layout.clone(), self.files.root().to_owned());
-        readiness::wait(&layout, &logs, timeout, &mut || self.tend().map(drop), &mut |_| ()).await
+        readiness::wait(
+            &layout,
+            &logs,
+            timeout,
+            &mut || self.tend().map(drop),
+            &mut |_| (),
+        )
+        .await
     }
 
     /// Restarts processes that exited on their own, such as a node that its guardian killed, and returns
@@ -275,7 +335,12 @@ impl Cluster {
     /// a restart. Processes stopped on purpose stay down. So do nodes with a full disk, which would exit
     /// again every second. Full disks are kept full.
     pub fn tend(&mut self) -> Result<Vec<ExitedProcess>, ProcessError> {
-        for node in self.disks.iter().filter(|(_, disk)| disk.is_full()).map(|(node, _)| node) {
+        for node in self
+            .disks
+            .iter()
+            .filter(|(_, disk)| disk.is_full())
+            .map(|(node, _)| node)
+        {
             self.set_disk_full(node, true)?;
         }
         let mut started = Vec::new();
@@ -283,10 +348,16 @@ impl Cluster {
             if status.code() == Some(NOT_AGAIN) || self.has_full_disk(&process) {
                 continue;
             }
-            let noticed = *self.ended.entry(process.clone()).or_insert_with(Instant::now);
+            let noticed = *self
+                .ended
+                .entry(process.clone())
+                .or_insert_with(Instant::now);
             if noticed.elapsed() >= RESTART_AFTER {
                 self.start_process(&process)?;
-                started.push(ExitedProcess { process, ended: status });
+                started.push(ExitedProcess {
+                    process,
+                    ended: status,
+                });
             }
         }
         Ok(started)
@@ -295,24 +366,38 @@ impl Cluster {
     /// Returns the processes that have exited since the last call, although nobody had stopped, killed or frozen them.
     pub fn take_unordered_exits(&mut self) -> Vec<ExitedProcess> {
         let exits = self.children.take_unordered_exits().into_iter();
-        exits.map(|(process, ended)| ExitedProcess { process, ended }).collect()
+        exits
+            .map(|(process, ended)| ExitedProcess { process, ended })
+            .collect()
     }
 
     fn has_full_disk(&self, process: &ProcessName) -> bool {
-        let ProcessName::Node(name) = process else { return false };
+        let ProcessName::Node(name) = process else {
+            return false;
+        };
         self.disks.get(name).is_some_and(Disk::is_full)
     }
 
     /// Returns the last log output of the nodes and guardians. Unreadable logs are skipped.
     pub fn logs(&self) -> Vec<Log> {
         let own = |process: &ProcessName| {
-            matches!(process, ProcessName::Node(_) | ProcessName::Guardian(_) | ProcessName::Endpoint(_))
+            matches!(
+                process,
+                ProcessName::Node(_) | ProcessName::Guardian(_) | ProcessName::Endpoint(_)
+            )
         };
         let log = |process: ProcessName| {
             let end = end_of(&self.log(&process)).ok()?;
-            Some(Log { name: process.to_string().replace(' ', "-"), end })
+            Some(Log {
+                name: process.to_string().replace(' ', "-"),
+                end,
+            })
         };
-        self.processes().into_iter().filter(own).filter_map(log).collect()
+        self.processes()
+            .into_iter()
+            .filter(own)
+            .filter_map(log)
+            .collect()
     }
 
     /// Starts a process that does not run.
@@ -326,31 +411,52 @@ impl Cluster {
             self.released.remove(name);
         }
         let (command, with_stdin) = match process {
-            ProcessName::Node(name) => {
-                (self.launcher.node(&self.files.node_config(self.known_node(process, name)?)), true)
-            }
-            ProcessName::Guardian(name) => {
-                (self.launcher.guardian(&self.files.node_config(self.known_node(process, name)?)), true)
-            }
+            ProcessName::Node(name) => (
+                self.launcher
+                    .node(&self.files.node_config(self.known_node(process, name)?)),
+                true,
+            ),
+            ProcessName::Guardian(name) => (
+                self.launcher
+                    .guardian(&self.files.node_config(self.known_node(process, name)?)),
+                true,
+            ),
             ProcessName::Instance(name) => {
-                let place = self.layout.instances.iter().find(|place| place.name == *name);
+                let place = self
+                    .layout
+                    .instances
+                    .iter()
+                    .find(|place| place.name == *name);
                 let place = place.ok_or_else(|| ProcessError::Unknown(process.clone()))?;
                 let (announced, answers) = (self.files.announced(name), self.files.answers(name));
                 let redis = self.layout.endpoint_of(place);
-                (self.launcher.meeting(place, &announced, &answers, redis), true)
+                (
+                    self.launcher.meeting(place, &announced, &answers, redis),
+                    true,
+                )
             }
-            ProcessName::Endpoint(name) => {
-                (self.launcher.endpoint(&self.files.node_config(self.known_node(process, name)?)), true)
-            }
+            ProcessName::Endpoint(name) => (
+                self.launcher
+                    .endpoint(&self.files.node_config(self.known_node(process, name)?)),
+                true,
+            ),
             ProcessName::ManagedRedis(name) => {
                 let mut servers = self.layout.managed_servers();
                 let server = servers.find(|(node, _)| node.name == *name);
                 let (_, listen) = server.ok_or_else(|| ProcessError::Unknown(process.clone()))?;
-                (self.launcher.managed_redis(listen, &self.files.managed_redis(name)), false)
+                (
+                    self.launcher
+                        .managed_redis(listen, &self.files.managed_redis(name)),
+                    false,
+                )
             }
             ProcessName::Redis => {
                 self.own_redis()?;
-                (self.launcher.redis(self.layout.redis(), &self.files.redis()), false)
+                (
+                    self.launcher
+                        .redis(self.layout.redis(), &self.files.redis()),
+                    false,
+                )
             }
         };
         let log = self.log(process);
@@ -359,7 +465,10 @@ impl Cluster {
         if let ProcessName::Node(_) | ProcessName::Guardian(_) = process {
             // A caller that has this priority itself shares it with the nodes.
             let own = rustix::process::getpriority_process(None).unwrap_or_default();
-            self.children.change_nice(process, (OWN_HOST_NICE_STEP - own).clamp(OWN_HOST_NICE_STEP, 0));
+            self.children.change_nice(
+                process,
+                (OWN_HOST_NICE_STEP - own).clamp(OWN_HOST_NICE_STEP, 0),
+            );
         }
         Ok(())
     }
@@ -370,12 +479,19 @@ impl Cluster {
         }
         let shared = match process {
             ProcessName::Instance(name) => {
-                let place = self.layout.instances.iter().find(|place| place.name == *name);
+                let place = self
+                    .layout
+                    .instances
+                    .iter()
+                    .find(|place| place.name == *name);
                 place.and_then(|place| place.beside.as_ref())
             }
             _ => None,
         };
-        lab::on_host(shared.map_or_else(|| process.host(), NodeName::as_str), &command)
+        lab::on_host(
+            shared.map_or_else(|| process.host(), NodeName::as_str),
+            &command,
+        )
     }
 
     /// Returns the traffic shaping of one direction between two sites.
@@ -388,7 +504,9 @@ impl Cluster {
 
     /// Returns the number of bytes that have crossed between any two sites. A lab counts whole frames.
     pub fn bytes_between_sites(&self) -> u64 {
-        self.lab.as_ref().map_or_else(|| self.wan.bytes(), |lab| lab.bytes_between_sites())
+        self.lab
+            .as_ref()
+            .map_or_else(|| self.wan.bytes(), |lab| lab.bytes_between_sites())
     }
 
     /// Sets the traffic shaping of one direction between two sites.
@@ -407,9 +525,14 @@ impl Cluster {
     /// Restores all links, including those of hosts.
     pub fn heal_links(&self) -> Result<(), ProcessError> {
         self.wan.heal()?;
-        let pairs =
-            self.layout.sites.iter().flat_map(|from| self.layout.sites.iter().map(move |to| (from, to)));
-        for (from, to) in pairs.filter(|(from, to)| self.link(from, to) != wan::LinkShape::default()) {
+        let pairs = self
+            .layout
+            .sites
+            .iter()
+            .flat_map(|from| self.layout.sites.iter().map(move |to| (from, to)));
+        for (from, to) in
+            pairs.filter(|(from, to)| self.link(from, to) != wan::LinkShape::default())
+        {
             self.set_link(from, to, wan::LinkShape::default())?;
         }
         if let Some(lab) = &self.lab {
@@ -451,13 +574,23 @@ impl Cluster {
 
     /// Fills a node's data disk, or frees the space again.
     pub fn set_disk_full(&self, node: &NodeName, full: bool) -> Result<(), ProcessError> {
-        let disk = self.disks.get(node).ok_or_else(|| ProcessError::NoDisk(node.clone()))?;
+        let disk = self
+            .disks
+            .get(node)
+            .ok_or_else(|| ProcessError::NoDisk(node.clone()))?;
         let done = if full { disk.fill() } else { disk.free() };
-        done.map_err(|source| ProcessError::Disk { node: node.clone(), source })
+        done.map_err(|source| ProcessError::Disk {
+            node: node.clone(),
+            source,
+        })
     }
 
     /// Sets how an instance responds from now on.
-    pub fn set_answers(&self, instance: &UpstreamName, answers: ResponseMode) -> Result<(), ProcessError> {
+    pub fn set_answers(
+        &self,
+        instance: &UpstreamName,
+        answers: ResponseMode,
+    ) -> Result<(), ProcessError> {
         Ok(self.files.write_response_mode(instance, answers)?)
     }
 
@@ -466,11 +599,18 @@ impl Cluster {
         process: &ProcessName,
         name: &'a NodeName,
     ) -> Result<&'a NodeName, ProcessError> {
-        self.layout.node(name).map(|_| name).ok_or_else(|| ProcessError::Unknown(process.clone()))
+        self.layout
+            .node(name)
+            .map(|_| name)
+            .ok_or_else(|| ProcessError::Unknown(process.clone()))
     }
 
     fn own_redis(&self) -> Result<(), ProcessError> {
-        if self.layout.store == StoreChoice::OwnRedis { Ok(()) } else { Err(ProcessError::NotOurRedis) }
+        if self.layout.store == StoreChoice::OwnRedis {
+            Ok(())
+        } else {
+            Err(ProcessError::NotOurRedis)
+        }
     }
 
     /// Sends SIGKILL and waits for the process to exit.
@@ -493,7 +633,10 @@ impl Cluster {
 
     /// Sends SIGTERM to a process and waits for it to exit.
     pub async fn terminate(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
-        let status = self.children.end(process, Signal::TERM, END_TIMEOUT).await?;
+        let status = self
+            .children
+            .end(process, Signal::TERM, END_TIMEOUT)
+            .await?;
         if let ProcessName::Node(name) = process
             && status.is_some_and(|status| status.success())
         {
@@ -509,7 +652,11 @@ impl Cluster {
 
     /// Resumes a frozen process, if it still exists.
     pub fn thaw(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
-        if self.children.runs(process) { self.children.signal(process, Signal::CONT) } else { Ok(()) }
+        if self.children.runs(process) {
+            self.children.signal(process, Signal::CONT)
+        } else {
+            Ok(())
+        }
     }
 
     /// Runs the offline recovery on a stopped survivor and returns its output.
@@ -522,17 +669,30 @@ impl Cluster {
         let process = ProcessName::Node(survivor.clone());
         let config = self.files.node_config(self.known_node(&process, survivor)?);
         let mut command = self.launcher.recover(&config, lost, attest);
-        command.stdin(std::process::Stdio::null()).kill_on_drop(true);
+        command
+            .stdin(std::process::Stdio::null())
+            .kill_on_drop(true);
         let program = self.launcher.twinsite.display().to_string();
-        let output =
-            command.output().await.map_err(|source| ProcessError::Spawn { process, program, source })?;
-        let combined_output =
-            [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).join("");
+        let output = command
+            .output()
+            .await
+            .map_err(|source| ProcessError::Spawn {
+                process,
+                program,
+                source,
+            })?;
+        let combined_output = [output.stdout, output.stderr]
+            .map(|text| String::from_utf8_lossy(&text).into_owned())
+            .join("");
         if output.status.success() {
             Ok(combined_output)
         } else {
             let status = output.status.to_string();
-            Err(ProcessError::Recover { node: survivor.clone(), status, output: combined_output })
+            Err(ProcessError::Recover {
+                node: survivor.clone(),
+                status,
+                output: combined_output,
+            })
         }
     }
 
@@ -555,9 +715,16 @@ impl Cluster {
 }
 
 /// A small disk for the data of each node.
-fn disks(layout: &Layout, files: &Files, mib: u32) -> Result<BTreeMap<NodeName, Disk>, ProcessError> {
+fn disks(
+    layout: &Layout,
+    files: &Files,
+    mib: u32,
+) -> Result<BTreeMap<NodeName, Disk>, ProcessError> {
     let mount = |node: &crate::layout::NodeLayout| {
-        Ok((node.name.clone(), Disk::mount(&files.data(&node.name), mib)?))
+        Ok((
+            node.name.clone(),
+            Disk::mount(&files.data(&node.name), mib)?,
+        ))
     };
     layout.nodes.iter().map(mount).collect()
 }
@@ -568,7 +735,9 @@ fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
     // The same sockets have the same holder, and finding it walks every descriptor of every process.
     let known: Mutex<(BTreeSet<u64>, Option<SiteName>)> = Mutex::default();
     Arc::new(move || {
-        let sockets = listening(layout.floating).ok().filter(|sockets| !sockets.is_empty())?;
+        let sockets = listening(layout.floating)
+            .ok()
+            .filter(|sockets| !sockets.is_empty())?;
         {
             let known = known.lock();
             if known.0 == sockets {
@@ -577,7 +746,9 @@ fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
         }
         let all = pids.all();
         let holder = all.into_iter().find_map(|(name, pid)| {
-            let ProcessName::Node(node) = name else { return None };
+            let ProcessName::Node(node) = name else {
+                return None;
+            };
             let site = layout.node(&node)?.site.clone();
             sampler::holds(pid, &sockets).then_some(site)
         })?;
@@ -595,7 +766,10 @@ fn end_of(log: &Path) -> io::Result<Vec<u8>> {
     let mut end = Vec::new();
     file.take(LOG_KEPT).read_to_end(&mut end)?;
     if skipped > 0 {
-        let line = end.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let line = end
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .map_or(0, |at| at + 1);
         end.drain(..line);
     }
     Ok(end)

@@ -9,5 +9,8 @@ pub(super) fn make(host: &str) -> Result<IssuedCertificate, IssuanceError> {
     let mut params = CertificateParams::new([host.to_owned()])?;
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = date_time_ymd(2020, 12, 31);
-    Ok(IssuedCertificate { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    Ok(IssuedCertificate {
+        certificate: params.self_signed(&key)?.pem(),
+        key: key.serialize_pem(),
+    })
 }

@@ -162,24 +162,38 @@ impl Files {
     }
 
     /// Writes all files that a new cluster needs, including the provider's credentials if there is a provider.
-    pub(super) fn write(&self, layout: &Layout, provider: Option<&Access>) -> Result<(), FilesError> {
+    pub(super) fn write(
+        &self,
+        layout: &Layout,
+        provider: Option<&Access>,
+    ) -> Result<(), FilesError> {
         folder(&self.root)?;
-        let mut entries = fs::read_dir(&self.root)
-            .map_err(|source| FilesError::Write { path: self.root.clone(), source })?;
+        let mut entries = fs::read_dir(&self.root).map_err(|source| FilesError::Write {
+            path: self.root.clone(),
+            source,
+        })?;
         if entries.next().is_some() {
-            return Err(FilesError::NotEmpty { path: self.root.clone() });
+            return Err(FilesError::NotEmpty {
+                path: self.root.clone(),
+            });
         }
         folder(&self.root.join("announced"))?;
         folder(&self.redis())?;
-        let spec = toml::to_string(&layout.spec())
-            .map_err(|source| FilesError::Toml { what: "cluster.toml", source })?;
+        let spec = toml::to_string(&layout.spec()).map_err(|source| FilesError::Toml {
+            what: "cluster.toml",
+            source,
+        })?;
         write(&self.root.join("cluster.toml"), &spec)?;
 
         let authority = CertificateAuthority::new(&layout.cluster)?;
         write(&self.root.join("ca.pem"), authority.pem())?;
         let operator = authority.person(Role::Admin, &PersonName::new("demo")?)?;
         write_identity(&self.root, "operator", &operator)?;
-        write_identity(&self.root, "viewer", &authority.person(Role::Viewer, &PersonName::new("guest")?)?)?;
+        write_identity(
+            &self.root,
+            "viewer",
+            &authority.person(Role::Viewer, &PersonName::new("guest")?)?,
+        )?;
         if layout.https.is_some() {
             write_identity(&self.root, "tls", &authority.server("localhost")?)?;
         }
@@ -213,29 +227,54 @@ impl Files {
         folder(&self.managed_redis(&node.name))?;
         write(&home.join("cluster.toml"), spec)?;
         write(&home.join("ca.pem"), authority.pem())?;
-        write_identity(&home, "node", &authority.node(node.id, &layout.addresses_of(node))?)?;
-        let instances =
-            layout.instances_at(&node.site).filter(|_| node.kind.votes()).map(|instance| InstanceFile {
+        write_identity(
+            &home,
+            "node",
+            &authority.node(node.id, &layout.addresses_of(node))?,
+        )?;
+        let instances = layout
+            .instances_at(&node.site)
+            .filter(|_| node.kind.votes())
+            .map(|instance| InstanceFile {
                 upstream: &instance.name,
                 announced_file: Path::new("../announced").join(instance.name.as_str()),
             });
         let file = NodeFile {
             node: &node.name,
             cluster_file: "cluster.toml",
-            bootstrap: layout.nodes.first().is_some_and(|first| first.id == node.id),
+            bootstrap: layout
+                .nodes
+                .first()
+                .is_some_and(|first| first.id == node.id),
             data: "data",
-            tls: TlsFile { ca: "ca.pem", cert: "node.pem", key: "node.key" },
+            tls: TlsFile {
+                ca: "ca.pem",
+                cert: "node.pem",
+                key: "node.key",
+            },
             dial: layout.dial_rules(&node.site),
             instances: instances.collect(),
             redis: layout.endpoint(node).map(|listen| ListenFile { listen }),
-            metrics: ListenFile { listen: SocketAddr::new(node.ip, METRICS_PORT) },
+            metrics: ListenFile {
+                listen: SocketAddr::new(node.ip, METRICS_PORT),
+            },
             notify: (layout.ground == NetworkMode::Lab).then(|| NotifyFile {
-                webhook: [WebhookFile { url_file: Path::new("..").join(WEBHOOK_FILE) }],
+                webhook: [WebhookFile {
+                    url_file: Path::new("..").join(WEBHOOK_FILE),
+                }],
             }),
-            lab: LabFile { exit_with_stdin: true },
-            provider: provider.map(|provider| (provider.section, &provider.keys)).into_iter().collect(),
+            lab: LabFile {
+                exit_with_stdin: true,
+            },
+            provider: provider
+                .map(|provider| (provider.section, &provider.keys))
+                .into_iter()
+                .collect(),
         };
-        let text = toml::to_string(&file).map_err(|source| FilesError::Toml { what: "node.toml", source })?;
+        let text = toml::to_string(&file).map_err(|source| FilesError::Toml {
+            what: "node.toml",
+            source,
+        })?;
         write(&self.node_config(&node.name), &text)
     }
 
@@ -246,14 +285,24 @@ impl Files {
 
     /// Writes `ended.pem` and `ended.key` into a node's folder.
     pub(super) fn write_ended_certificate(&self, node: &NodeName) -> Result<(), FilesError> {
-        write_identity(&self.of(node.as_str()), "ended", &expired_certificate::make("localhost")?)
+        write_identity(
+            &self.of(node.as_str()),
+            "ended",
+            &expired_certificate::make("localhost")?,
+        )
     }
 
     /// Deletes all data that the cluster has written, so that it can start from scratch.
     pub(super) fn wipe(&self, layout: &Layout) -> Result<(), FilesError> {
         let data = layout.nodes.iter().map(|node| self.data(&node.name));
-        let managed = layout.nodes.iter().map(|node| self.managed_redis(&node.name));
-        for path in data.chain(managed).chain([self.redis(), self.root.join("announced")]) {
+        let managed = layout
+            .nodes
+            .iter()
+            .map(|node| self.managed_redis(&node.name));
+        for path in data
+            .chain(managed)
+            .chain([self.redis(), self.root.join("announced")])
+        {
             folder(&path)?;
             empty(&path).map_err(|source| FilesError::Write { path, source })?;
         }
@@ -262,8 +311,14 @@ impl Files {
 }
 
 fn folder(path: &Path) -> Result<(), FilesError> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|source| FilesError::Write { path: path.to_owned(), source })
+    let made = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path);
+    made.map_err(|source| FilesError::Write {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// Removes a folder's contents. Keeps the folder, because it may be a mount point.
@@ -280,7 +335,10 @@ fn empty(path: &Path) -> io::Result<()> {
 }
 
 fn write(path: &Path, text: &str) -> Result<(), FilesError> {
-    fs::write(path, text).map_err(|source| FilesError::Write { path: path.to_owned(), source })
+    fs::write(path, text).map_err(|source| FilesError::Write {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 fn write_identity(home: &Path, name: &str, identity: &IssuedCertificate) -> Result<(), FilesError> {
@@ -290,8 +348,16 @@ fn write_identity(home: &Path, name: &str, identity: &IssuedCertificate) -> Resu
 
 fn write_secret(path: &Path, text: &str) -> Result<(), FilesError> {
     let mut options = fs::OpenOptions::new();
-    let opened = options.write(true).create(true).truncate(true).mode(0o600).open(path);
+    let opened = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path);
     opened
         .and_then(|mut file| io::Write::write_all(&mut file, text.as_bytes()))
-        .map_err(|source| FilesError::Write { path: path.to_owned(), source })
+        .map_err(|source| FilesError::Write {
+            path: path.to_owned(),
+            source,
+        })
 }

@@ -22,13 +22,18 @@ impl Launcher {
     /// Uses this `twinsite` and the `redis-server` of the search path.
     pub fn new(twinsite: impl Into<PathBuf>) -> Self {
         let (redis_server, meeting) = (PathBuf::from("redis-server"), MeetingProgram::default());
-        Self { twinsite: twinsite.into(), redis_server, meeting }
+        Self {
+            twinsite: twinsite.into(),
+            redis_server,
+            meeting,
+        }
     }
 
     /// Whether there is a `redis-server` to start.
     pub fn has_redis(&self) -> bool {
         let paths = std::env::var_os("PATH").unwrap_or_default();
-        let candidates = std::env::split_paths(&paths).map(|folder| folder.join(&self.redis_server));
+        let candidates =
+            std::env::split_paths(&paths).map(|folder| folder.join(&self.redis_server));
         self.redis_server.is_file() || candidates.into_iter().any(|path| path.is_file())
     }
 
@@ -87,15 +92,34 @@ impl Launcher {
         command.arg("--bind").arg(listen.ip().to_string());
         command.arg("--port").arg(listen.port().to_string());
         command.arg("--dir").arg(folder);
-        command.args(["--appendonly", "yes", "--appendfsync", "everysec", "--save", ""]);
-        command.args(["--protected-mode", "no", "--daemonize", "no", "--maxmemory", "256mb"]);
+        command.args([
+            "--appendonly",
+            "yes",
+            "--appendfsync",
+            "everysec",
+            "--save",
+            "",
+        ]);
+        command.args([
+            "--protected-mode",
+            "no",
+            "--daemonize",
+            "no",
+            "--maxmemory",
+            "256mb",
+        ]);
         command
     }
 
     /// Returns the command for a managed Redis. It starts as a replica without a reachable primary.
     pub(super) fn managed_redis(&self, listen: SocketAddr, folder: &Path) -> Command {
         let mut command = self.redis(listen, folder);
-        command.args(["--replicaof", "127.0.0.1 1", "--repl-diskless-sync-delay", "0"]);
+        command.args([
+            "--replicaof",
+            "127.0.0.1 1",
+            "--repl-diskless-sync-delay",
+            "0",
+        ]);
         command
     }
 

@@ -54,9 +54,17 @@ impl std::str::FromStr for ProgramCommand {
 
     /// Splits a line at blanks, except those that are quoted or escaped. Variables and pipes are not interpreted.
     fn from_str(line: &str) -> Result<Self, ProgramCommandError> {
-        let mut words = shlex::split(line).ok_or(ProgramCommandError::Open)?.into_iter();
-        let first = words.next().filter(|first| !first.is_empty()).ok_or(ProgramCommandError::Empty)?;
-        Ok(Self { first, rest: words.collect() })
+        let mut words = shlex::split(line)
+            .ok_or(ProgramCommandError::Open)?
+            .into_iter();
+        let first = words
+            .next()
+            .filter(|first| !first.is_empty())
+            .ok_or(ProgramCommandError::Empty)?;
+        Ok(Self {
+            first,
+            rest: words.collect(),
+        })
     }
 }
 
@@ -69,8 +77,17 @@ mod tests {
         let words: ProgramCommand = "node 'my server.js' --port $PORT|x".parse().unwrap();
         assert_eq!((words.first(), words.rest().len()), ("node", 3));
         assert_eq!(words.rest(), ["my server.js", "--port", "$PORT|x"]);
-        assert_eq!("  ".parse::<ProgramCommand>(), Err(ProgramCommandError::Empty));
-        assert_eq!("'' x".parse::<ProgramCommand>(), Err(ProgramCommandError::Empty));
-        assert_eq!("node 'x".parse::<ProgramCommand>(), Err(ProgramCommandError::Open));
+        assert_eq!(
+            "  ".parse::<ProgramCommand>(),
+            Err(ProgramCommandError::Empty)
+        );
+        assert_eq!(
+            "'' x".parse::<ProgramCommand>(),
+            Err(ProgramCommandError::Empty)
+        );
+        assert_eq!(
+            "node 'x".parse::<ProgramCommand>(),
+            Err(ProgramCommandError::Open)
+        );
     }
 }

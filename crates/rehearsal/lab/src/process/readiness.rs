@@ -31,7 +31,11 @@ enum ReadinessCheck {
     /// The address accepts connections.
     Listens(SocketAddr),
     /// The path is answered with 200 through this address.
-    Answers { from: IpAddr, to: SocketAddr, path: &'static str },
+    Answers {
+        from: IpAddr,
+        to: SocketAddr,
+        path: &'static str,
+    },
 }
 
 impl fmt::Display for ReadinessCheck {
@@ -46,17 +50,26 @@ impl fmt::Display for ReadinessCheck {
 fn readiness_checks(layout: &Layout) -> Vec<(&'static str, Vec<ReadinessCheck>)> {
     let answers = |from, to, path| ReadinessCheck::Answers { from, to, path };
     let client = layout.client(15_999);
-    let redis = (layout.store == StoreChoice::OwnRedis).then(|| ReadinessCheck::Listens(layout.redis()));
-    let instances =
-        layout.instances.iter().map(|instance| answers(layout.operator(), instance.address, "/health"));
-    let nodes = layout.nodes.iter().map(|node| ReadinessCheck::Listens(SocketAddr::new(node.ip, PEER_PORT)));
+    let redis =
+        (layout.store == StoreChoice::OwnRedis).then(|| ReadinessCheck::Listens(layout.redis()));
+    let instances = layout
+        .instances
+        .iter()
+        .map(|instance| answers(layout.operator(), instance.address, "/health"));
+    let nodes = layout
+        .nodes
+        .iter()
+        .map(|node| ReadinessCheck::Listens(SocketAddr::new(node.ip, PEER_PORT)));
     let proxies = layout.nodes.iter().filter(|node| node.kind.serves());
     let proxies = proxies.map(|node| answers(client, layout.own_http(node), "/health"));
     vec![
         ("session store", redis.into_iter().collect()),
         ("meeting instances", instances.collect()),
         ("nodes", nodes.collect()),
-        ("floating address", vec![answers(client, layout.floating, "/.well-known/twinsite")]),
+        (
+            "floating address",
+            vec![answers(client, layout.floating, "/.well-known/twinsite")],
+        ),
         ("requests through every proxy", proxies.collect()),
     ]
 }
@@ -70,7 +83,10 @@ pub(super) async fn wait(
     progress: &mut (dyn FnMut(StartupProgress) + Send),
 ) -> Result<(), ProcessError> {
     let start = Instant::now();
-    for (stage, signs) in readiness_checks(layout).into_iter().filter(|(_, signs)| !signs.is_empty()) {
+    for (stage, signs) in readiness_checks(layout)
+        .into_iter()
+        .filter(|(_, signs)| !signs.is_empty())
+    {
         let of = signs.len();
         let mut missing = signs;
         progress(StartupProgress { stage, done: 0, of });
@@ -92,7 +108,11 @@ pub(super) async fn wait(
                 }
             }
             missing = still_missing;
-            progress(StartupProgress { stage, done: of - missing.len(), of });
+            progress(StartupProgress {
+                stage,
+                done: of - missing.len(),
+                of,
+            });
             if !missing.is_empty() {
                 sleep(POLL).await;
             }
@@ -104,7 +124,10 @@ pub(super) async fn wait(
 async fn passes(sign: &ReadinessCheck) -> bool {
     match sign {
         ReadinessCheck::Listens(address) => {
-            matches!(timeout(ASK_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+            matches!(
+                timeout(ASK_TIMEOUT, TcpStream::connect(address)).await,
+                Ok(Ok(_))
+            )
         }
         ReadinessCheck::Answers { from, to, path } => {
             let answer = http_client::get_once(*from, *to, path, ASK_TIMEOUT).await;

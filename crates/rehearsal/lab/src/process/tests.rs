@@ -35,12 +35,16 @@ async fn processes_are_frozen_thawed_and_killed() {
     let folder = tempfile::tempdir().unwrap();
     let mut children = Children::new().unwrap();
     let name = node("gra-1");
-    children.spawn(&name, sleeper(), &folder.path().join("log"), true).unwrap();
+    children
+        .spawn(&name, sleeper(), &folder.path().join("log"), true)
+        .unwrap();
     assert!(children.runs(&name));
     let (_, pid) = children.pids().all()[0].clone();
     children.change_nice(&name, 7);
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let nice = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(16));
+    let nice = stat
+        .rsplit_once(") ")
+        .and_then(|(_, rest)| rest.split(' ').nth(16));
     let own = rustix::process::getpriority_process(None).unwrap();
     assert_eq!(nice.unwrap().parse(), Ok((own + 7).min(19)), "{stat}");
     children.signal(&name, Signal::STOP).unwrap();
@@ -60,13 +64,24 @@ async fn when_the_runner_dies_everything_dies_frozen_ones_too() {
     let mut children = Children::new().unwrap();
     for name in ["gra-1", "gra-2"] {
         // Without a standard input to watch, as Redis has none.
-        children.spawn(&node(name), sleeper(), &folder.path().join(name), false).unwrap();
+        children
+            .spawn(&node(name), sleeper(), &folder.path().join(name), false)
+            .unwrap();
     }
     children.signal(&node("gra-2"), Signal::STOP).unwrap();
     // The kernel does this when the runner dies.
     children.close_reaper_input();
-    let pids: Vec<_> = children.pids().all().into_iter().map(|(_, pid)| pid).collect();
-    until("all dead", || pids.iter().all(|pid| matches!(state(*pid), None | Some('Z')))).await;
+    let pids: Vec<_> = children
+        .pids()
+        .all()
+        .into_iter()
+        .map(|(_, pid)| pid)
+        .collect();
+    until("all dead", || {
+        pids.iter()
+            .all(|pid| matches!(state(*pid), None | Some('Z')))
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -76,10 +91,23 @@ async fn a_process_that_does_not_end_when_asked_is_killed() {
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' TERM; echo ready; while :; do sleep 1; done"]);
     let log = folder.path().join("log");
-    children.spawn(&node("gra-1"), command, &log, false).unwrap();
-    until("ready", || fs::read_to_string(&log).unwrap_or_default().contains("ready")).await;
-    let status = children.end(&node("gra-1"), Signal::TERM, Duration::from_millis(200)).await.unwrap();
-    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status.unwrap()), Some(9));
+    children
+        .spawn(&node("gra-1"), command, &log, false)
+        .unwrap();
+    until("ready", || {
+        fs::read_to_string(&log)
+            .unwrap_or_default()
+            .contains("ready")
+    })
+    .await;
+    let status = children
+        .end(&node("gra-1"), Signal::TERM, Duration::from_millis(200))
+        .await
+        .unwrap();
+    assert_eq!(
+        std::os::unix::process::ExitStatusExt::signal(&status.unwrap()),
+        Some(9)
+    );
 }
 
 #[tokio::test]
@@ -87,15 +115,37 @@ async fn a_failed_program_is_reported_with_its_last_output() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("twinsite");
     fs::write(&program, "#!/bin/sh\necho cannot do that >&2\nexit 3\n").unwrap();
-    fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let error = start(&program, folder.path()).await.unwrap_err().to_string();
-    assert!(error.contains("ended (exit status: 3) while the cluster was starting"), "{error}");
+    fs::set_permissions(
+        &program,
+        std::os::unix::fs::PermissionsExt::from_mode(0o755),
+    )
+    .unwrap();
+    let error = start(&program, folder.path())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("ended (exit status: 3) while the cluster was starting"),
+        "{error}"
+    );
     assert!(error.contains("cannot do that"), "{error}");
-    let again = start(&program, folder.path()).await.unwrap_err().to_string();
-    assert!(again.contains("not empty; name a new or empty folder"), "{again}");
+    let again = start(&program, folder.path())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        again.contains("not empty; name a new or empty folder"),
+        "{again}"
+    );
     let folder = tempfile::tempdir().unwrap();
-    let error = start(Path::new("/no/such/program"), folder.path()).await.unwrap_err().to_string();
-    assert!(error.contains("/no/such/program") && error.contains("check that the program exists"), "{error}");
+    let error = start(Path::new("/no/such/program"), folder.path())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("/no/such/program") && error.contains("check that the program exists"),
+        "{error}"
+    );
 }
 
 async fn start(program: &Path, folder: &Path) -> Result<Cluster, ProcessError> {
@@ -113,7 +163,12 @@ async fn start(program: &Path, folder: &Path) -> Result<Cluster, ProcessError> {
 #[test]
 fn files_are_complete_and_match_the_layout() {
     let folder = tempfile::tempdir().unwrap();
-    let layout = Layout::paired(70, Profile::Wan, &ClusterShape::default(), StoreChoice::OwnRedis);
+    let layout = Layout::paired(
+        70,
+        Profile::Wan,
+        &ClusterShape::default(),
+        StoreChoice::OwnRedis,
+    );
     let files = files::Files::new(folder.path().to_owned());
     files.write(&layout, None).unwrap();
     let text = fs::read_to_string(folder.path().join("sbg-1/node.toml")).unwrap();
@@ -123,14 +178,24 @@ fn files_are_complete_and_match_the_layout() {
     assert_eq!(written["dial"][0]["prefix"].as_str(), Some("127.70.1.0/24"));
     assert_eq!(written["dial"][0]["via"].as_str(), Some("127.70.21.0/24"));
     assert_eq!(written["instance"].as_array().unwrap().len(), 3);
-    assert_eq!(written["instance"][0]["upstream"].as_str(), Some("sbg-meet-1"));
-    assert_eq!(written["metrics"]["listen"].as_str(), Some("127.70.2.1:7102"));
+    assert_eq!(
+        written["instance"][0]["upstream"].as_str(),
+        Some("sbg-meet-1")
+    );
+    assert_eq!(
+        written["metrics"]["listen"].as_str(),
+        Some("127.70.2.1:7102")
+    );
     assert_eq!(written["lab"]["exit_with_stdin"].as_bool(), Some(true));
     let first: toml::Table =
-        toml::from_str(&fs::read_to_string(folder.path().join("gra-1/node.toml")).unwrap()).unwrap();
+        toml::from_str(&fs::read_to_string(folder.path().join("gra-1/node.toml")).unwrap())
+            .unwrap();
     assert_eq!(first["bootstrap"].as_bool(), Some(true));
     let key = fs::metadata(folder.path().join("gra-1/node.key")).unwrap();
-    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&key.permissions()) & 0o777, 0o600);
+    assert_eq!(
+        std::os::unix::fs::PermissionsExt::mode(&key.permissions()) & 0o777,
+        0o600
+    );
     assert!(folder.path().join("operator.pem").is_file());
 
     fs::write(folder.path().join("gra-1/data/log"), "x").unwrap();
@@ -141,10 +206,17 @@ fn files_are_complete_and_match_the_layout() {
 
 #[test]
 fn certificates_name_the_node_and_every_address_at_which_it_is_reached() {
-    let layout = Layout::paired(70, Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded);
+    let layout = Layout::paired(
+        70,
+        Profile::Lan,
+        &ClusterShape::default(),
+        StoreChoice::Embedded,
+    );
     let authority = CertificateAuthority::new(&layout.cluster).unwrap();
     let place = &layout.nodes[2];
-    let identity = authority.node(place.id, &layout.addresses_of(place)).unwrap();
+    let identity = authority
+        .node(place.id, &layout.addresses_of(place))
+        .unwrap();
     let der = CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap();
     let (_, certificate) = X509Certificate::from_der(&der).unwrap();
     let names = certificate.subject_alternative_name().unwrap().unwrap();
@@ -159,9 +231,19 @@ fn certificates_name_the_node_and_every_address_at_which_it_is_reached() {
             _ => {}
         }
     }
-    assert_eq!(uris, [format!("twinsite://{}/node/{}", layout.cluster, NodeId(3))]);
+    assert_eq!(
+        uris,
+        [format!("twinsite://{}/node/{}", layout.cluster, NodeId(3))]
+    );
     assert_eq!(hosts, [format!("{}.twinsite.internal", layout.cluster)]);
-    assert_eq!(addresses, [vec![127, 70, 12, 1], vec![127, 70, 2, 1], vec![127, 70, 32, 1]]);
+    assert_eq!(
+        addresses,
+        [
+            vec![127, 70, 12, 1],
+            vec![127, 70, 2, 1],
+            vec![127, 70, 32, 1]
+        ]
+    );
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(usage.server_auth && usage.client_auth);
     let ca = CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap();

@@ -33,7 +33,9 @@ impl OpenAlarms {
             urgency: String,
             about: String,
         }
-        let Ok(Notification { urgency, about }) = serde_json::from_slice(body) else { return };
+        let Ok(Notification { urgency, about }) = serde_json::from_slice(body) else {
+            return;
+        };
         let open = self.0.remove(&about).unwrap_or(0);
         let open = match urgency.as_str() {
             "alarm" => open.saturating_add(1),
@@ -58,7 +60,11 @@ impl Webhook {
     pub(super) async fn start(ip: IpAddr) -> io::Result<Self> {
         let listener = TcpListener::bind((ip, 0)).await?;
         let (address, alarms) = (listener.local_addr()?, Arc::default());
-        Ok(Self { address, task: tokio::spawn(serve(listener, Arc::clone(&alarms))), alarms })
+        Ok(Self {
+            address,
+            task: tokio::spawn(serve(listener, Arc::clone(&alarms))),
+            alarms,
+        })
     }
 
     pub(super) fn url(&self) -> String {
@@ -78,10 +84,16 @@ impl Drop for Webhook {
 }
 
 async fn serve(listener: TcpListener, alarms: Arc<Mutex<OpenAlarms>>) {
-    twinsite_http_server::serve(listener, LIMITS, move |request| receive(request, Arc::clone(&alarms))).await;
+    twinsite_http_server::serve(listener, LIMITS, move |request| {
+        receive(request, Arc::clone(&alarms))
+    })
+    .await;
 }
 
-async fn receive(request: Request<Incoming>, alarms: Arc<Mutex<OpenAlarms>>) -> Response<Empty<Bytes>> {
+async fn receive(
+    request: Request<Incoming>,
+    alarms: Arc<Mutex<OpenAlarms>>,
+) -> Response<Empty<Bytes>> {
     if let Ok(body) = Limited::new(request.into_body(), BODY_MAX).collect().await {
         alarms.lock().receive(&body.to_bytes());
     }

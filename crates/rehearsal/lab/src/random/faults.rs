@@ -80,7 +80,11 @@ impl FaultCatalog {
 
     fn add(&mut self, domain: Domain, breaks: String, mends: &[&str]) {
         let mends = mends.iter().map(|mend| (*mend).to_owned()).collect();
-        self.faults.push(DrillFault { domain, breaks, mends });
+        self.faults.push(DrillFault {
+            domain,
+            breaks,
+            mends,
+        });
     }
 
     fn add_processes(&mut self, layout: &Layout) {
@@ -103,8 +107,9 @@ impl FaultCatalog {
         for site in ["owner-site", "other-site"] {
             let nodes = format!("do.kill = {{ guardians = \"{site}\", nodes = \"{site}\" }}");
             self.add(Domain::Cluster, nodes, &NODES_GO_ON);
-            let all =
-                format!("do.kill = {{ guardians = \"{site}\", nodes = \"{site}\", instances = \"{site}\" }}");
+            let all = format!(
+                "do.kill = {{ guardians = \"{site}\", nodes = \"{site}\", instances = \"{site}\" }}"
+            );
             let mends = [&NODES_GO_ON[..], &INSTANCES_GO_ON[..]].concat();
             self.add(Domain::Site, all, &mends);
         }
@@ -121,23 +126,35 @@ impl FaultCatalog {
             );
             self.add(Domain::Cluster, flaps, heal);
         }
-        let pairs = layout.sites.iter().flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
+        let pairs = layout
+            .sites
+            .iter()
+            .flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
         for (from, to) in pairs.filter(|(from, to)| from != to) {
-            self.add(Domain::Cluster, format!("do.cut = {{ from = \"{from}\", to = \"{to}\" }}"), heal);
+            self.add(
+                Domain::Cluster,
+                format!("do.cut = {{ from = \"{from}\", to = \"{to}\" }}"),
+                heal,
+            );
             // A delay that both profiles tolerate.
             let slow = format!(
                 "do.shape = {{ from = \"{from}\", to = \"{to}\", delay = \"3ms\", jitter = \"3ms\" }}"
             );
             self.add(Domain::Cluster, slow, heal);
             if layout.ground == NetworkMode::Lab {
-                let lossy = format!("do.shape = {{ from = \"{from}\", to = \"{to}\", loss_percent = 10 }}");
+                let lossy =
+                    format!("do.shape = {{ from = \"{from}\", to = \"{to}\", loss_percent = 10 }}");
                 self.add(Domain::Cluster, lossy, heal);
             }
         }
     }
 
     fn add_instances(&mut self, layout: &Layout) {
-        let names: Vec<_> = layout.instances.iter().map(|instance| instance.name.as_str()).collect();
+        let names: Vec<_> = layout
+            .instances
+            .iter()
+            .map(|instance| instance.name.as_str())
+            .collect();
         for instance in ["busiest"].into_iter().chain(names) {
             let mut breaks = vec![
                 format!("do.kill = {{ instances = \"{instance}\" }}"),
@@ -151,22 +168,44 @@ impl FaultCatalog {
             }
         }
         for site in ["owner-site", "other-site"] {
-            self.add(Domain::Instances, format!("do.kill = {{ instances = \"{site}\" }}"), &INSTANCES_GO_ON);
+            self.add(
+                Domain::Instances,
+                format!("do.kill = {{ instances = \"{site}\" }}"),
+                &INSTANCES_GO_ON,
+            );
         }
     }
 
     fn add_hosts(&mut self, layout: &Layout) {
         let names: Vec<_> = layout.nodes.iter().map(|node| node.name.as_str()).collect();
         for node in ["owner", "leader"].into_iter().chain(names) {
-            self.add(Domain::Cluster, format!("do.cut-host = {{ nodes = \"{node}\" }}"), &[HEAL]);
-            self.add(Domain::Cluster, format!("do.freeze-host = {{ nodes = \"{node}\" }}"), &NODES_GO_ON);
+            self.add(
+                Domain::Cluster,
+                format!("do.cut-host = {{ nodes = \"{node}\" }}"),
+                &[HEAL],
+            );
+            self.add(
+                Domain::Cluster,
+                format!("do.freeze-host = {{ nodes = \"{node}\" }}"),
+                &NODES_GO_ON,
+            );
         }
-        self.add(Domain::Cluster, "do.flush-firewall = { nodes = \"owner\" }".to_owned(), &[]);
+        self.add(
+            Domain::Cluster,
+            "do.flush-firewall = { nodes = \"owner\" }".to_owned(),
+            &[],
+        );
     }
 
     fn add_redis(&mut self) {
         // Add each twice, because they would rarely be drawn otherwise.
-        for (breaks, mend) in [("kill", "start"), ("freeze", "thaw"), ("replica", "promote")].repeat(2) {
+        for (breaks, mend) in [
+            ("kill", "start"),
+            ("freeze", "thaw"),
+            ("replica", "promote"),
+        ]
+        .repeat(2)
+        {
             let mends: &[&str] = &[&format!("do.redis = \"{mend}\"")];
             self.add(Domain::Store, format!("do.redis = \"{breaks}\""), mends);
         }

@@ -28,9 +28,13 @@ fn broken_by(action: &Action) -> FaultCounts {
     };
     let (cluster, instances, store) = match action {
         Action::Kill(hit) | Action::Freeze(hit) | Action::Stop(hit) => return processes(hit),
-        Action::Upstream(upstream) => {
-            (0, u32::from(upstream.answer != twinsite_drill::scenario::response_mode::ResponseMode::Well), 0)
-        }
+        Action::Upstream(upstream) => (
+            0,
+            u32::from(
+                upstream.answer != twinsite_drill::scenario::response_mode::ResponseMode::Well,
+            ),
+            0,
+        ),
         Action::Redis(action) => (0, 0, u32::from(breaks_redis(*action))),
         Action::Thaw(_) | Action::Start(_) | Action::HealLinks | Action::Wait(_) => (0, 0, 0),
         Action::Cut(_)
@@ -42,11 +46,18 @@ fn broken_by(action: &Action) -> FaultCounts {
         | Action::FlushFirewall(_) => (1, 0, 0),
         other => panic!("{other:?} is not drawn"),
     };
-    FaultCounts { cluster, instances, store }
+    FaultCounts {
+        cluster,
+        instances,
+        store,
+    }
 }
 
 fn breaks_redis(action: RedisAction) -> bool {
-    !matches!(action, RedisAction::Start | RedisAction::Thaw | RedisAction::Promote)
+    !matches!(
+        action,
+        RedisAction::Start | RedisAction::Thaw | RedisAction::Promote
+    )
 }
 
 /// Returns the highest number of faults per domain between two healthy states.
@@ -105,16 +116,25 @@ proptest! {
 #[test]
 fn another_seed_draws_another_drill() {
     let text = |seed| scenario(&options(seed, 1)).unwrap().text;
-    let steps = |text: String| text.split_once("[[step]]").map(|(_, steps)| steps.to_owned());
+    let steps = |text: String| {
+        text.split_once("[[step]]")
+            .map(|(_, steps)| steps.to_owned())
+    };
     assert_ne!(steps(text(1)), steps(text(2)));
 }
 
 #[test]
 fn half_an_hour_has_two_hundred_faults_of_every_kind() {
-    let drawn = scenario(&RandomDrillOptions { ground: NetworkMode::Lab, ..options(7, 30) }).unwrap();
+    let drawn = scenario(&RandomDrillOptions {
+        ground: NetworkMode::Lab,
+        ..options(7, 30)
+    })
+    .unwrap();
     assert!(drawn.faults >= 200, "{}", drawn.faults);
     let all = drawn.scenario.steps().map(|step| broken_by(&step.action));
-    let total = all.fold(0, |total, broken| total + u32::from(broken != FaultCounts::default()));
+    let total = all.fold(0, |total, broken| {
+        total + u32::from(broken != FaultCounts::default())
+    });
     assert_eq!(total, drawn.faults);
     for kind in [
         "do.kill = { nodes",

@@ -29,7 +29,8 @@ pub struct LinkShape {
 impl fmt::Display for LinkShape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let duration = |what: &str, duration: Duration| {
-            (!duration.is_zero()).then(|| format!("{what} {}", humantime::format_duration(duration)))
+            (!duration.is_zero())
+                .then(|| format!("{what} {}", humantime::format_duration(duration)))
         };
         let parts = [
             self.cut.then(|| "cut".to_owned()),
@@ -106,7 +107,11 @@ impl Direction {
                 *busy_until.insert(start + takes)
             }
         };
-        let jitter = shape.jitter.mul_f64(if shape.jitter.is_zero() { 0.0 } else { fastrand::f64() });
+        let jitter = shape.jitter.mul_f64(if shape.jitter.is_zero() {
+            0.0
+        } else {
+            fastrand::f64()
+        });
         sent + shape.delay + jitter
     }
 }

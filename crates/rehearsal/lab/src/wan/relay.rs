@@ -49,10 +49,17 @@ impl Route {
     async fn directions(&self) -> (Arc<Direction>, Arc<Direction>) {
         match self {
             Self::Fixed(there, back) => (Arc::clone(there), Arc::clone(back)),
-            Self::ToHolder { from, directions, holder } => {
+            Self::ToHolder {
+                from,
+                directions,
+                holder,
+            } => {
                 let holder = Arc::clone(holder);
                 // The lookup reads kernel files, which must not block the runtime that serves the clients.
-                let to = tokio::task::spawn_blocking(move || holder()).await.ok().flatten();
+                let to = tokio::task::spawn_blocking(move || holder())
+                    .await
+                    .ok()
+                    .flatten();
                 let between = |from: &SiteName, to: &SiteName| {
                     directions.get(&(from.clone(), to.clone())).map(Arc::clone)
                 };
@@ -88,7 +95,12 @@ impl Relay {
         socket.bind(&via.into())?;
         socket.listen(512)?;
         let listener = TcpListener::from_std(socket.into())?;
-        Ok(Self { listener, target, route: Arc::new(route), dark: AtomicBool::new(false) })
+        Ok(Self {
+            listener,
+            target,
+            route: Arc::new(route),
+            dark: AtomicBool::new(false),
+        })
     }
 
     #[cfg(test)]
@@ -102,11 +114,18 @@ impl Relay {
             return Ok(());
         }
         let socket = SockRef::from(&self.listener);
-        let changed = if dark { socket.attach_filter(&DROP_ALL) } else { socket.detach_filter() };
+        let changed = if dark {
+            socket.attach_filter(&DROP_ALL)
+        } else {
+            socket.detach_filter()
+        };
         match changed {
             // Some kernels let only root filter a TCP socket. An attempt then connects, and the cut holds its bytes.
             Err(error)
-                if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound) =>
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound
+                ) =>
             {
                 Ok(())
             }
@@ -119,7 +138,9 @@ impl Relay {
         // Dropped with the relay, which ends its connections.
         let mut connections = JoinSet::new();
         loop {
-            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
+                return;
+            };
             let near = tokio::select! {
                 accepted = self.listener.accept() => accepted,
                 Some(_) = connections.join_next() => continue,
@@ -152,8 +173,10 @@ async fn connection(mut near: TcpStream, target: SocketAddr, there: &Direction, 
     far.set_nodelay(true).ok();
     let (near_read, near_write) = near.split();
     let (far_read, far_write) = far.split();
-    let whole =
-        tokio::try_join!(pump(near_read, far_write, there, back), pump(far_read, near_write, back, there));
+    let whole = tokio::try_join!(
+        pump(near_read, far_write, there, back),
+        pump(far_read, near_write, back, there)
+    );
     if whole.is_err() {
         reset(&near);
         reset(&far);

@@ -52,8 +52,12 @@ pub(super) struct RequiredPermissions<'a> {
 
 impl OvhAuthenticator {
     pub(crate) fn new(keys: &[ConsumerKey], accounts: &[ServiceAccount]) -> Self {
-        let mut access =
-            Self { keys: Vec::new(), accounts: accounts.to_vec(), tokens: Vec::new(), numbers: 0 };
+        let mut access = Self {
+            keys: Vec::new(),
+            accounts: accounts.to_vec(),
+            tokens: Vec::new(),
+            numbers: 0,
+        };
         for key in keys {
             access.add(key.clone(), None, ScaledInstant::default());
         }
@@ -61,13 +65,24 @@ impl OvhAuthenticator {
     }
 
     /// Adds a consumer key. Returns `false` if the limit is reached.
-    pub(super) fn add(&mut self, config: ConsumerKey, awaits: Option<String>, now: ScaledInstant) -> bool {
+    pub(super) fn add(
+        &mut self,
+        config: ConsumerKey,
+        awaits: Option<String>,
+        now: ScaledInstant,
+    ) -> bool {
         if self.keys.len() >= KEYS_MAX {
             return false;
         }
         self.numbers += 1;
         let expires = config.expires_after.map(|lasts| now.after(lasts.0));
-        self.keys.push(Key { number: self.numbers, config, made: now, awaits, expires });
+        self.keys.push(Key {
+            number: self.numbers,
+            config,
+            made: now,
+            awaits,
+            expires,
+        });
         true
     }
 
@@ -82,7 +97,9 @@ impl OvhAuthenticator {
     /// The consumer key that a call names.
     pub(super) fn named(&self, call: &ApiRequest) -> Option<&Key> {
         let consumer = call.header("x-ovh-consumer")?;
-        self.keys.iter().find(|key| key.config.consumer_key.reveal() == consumer)
+        self.keys
+            .iter()
+            .find(|key| key.config.consumer_key.reveal() == consumer)
     }
 
     /// Authenticates and authorises a call. Returns the consumer key if the call used one.
@@ -92,7 +109,10 @@ impl OvhAuthenticator {
         need: &RequiredPermissions<'_>,
         call_context: &CallContext<'_>,
     ) -> Result<Option<&Key>, Refusal> {
-        match call.header("authorization").and_then(|value| value.strip_prefix("Bearer ")) {
+        match call
+            .header("authorization")
+            .and_then(|value| value.strip_prefix("Bearer "))
+        {
             Some(token) => self.check_token(token, need, call_context).map(|()| None),
             None => self.check_signed(call, need, call_context).map(Some),
         }
@@ -104,21 +124,36 @@ impl OvhAuthenticator {
         need: &RequiredPermissions<'_>,
         call_context: &CallContext<'_>,
     ) -> Result<(), Refusal> {
-        let token =
-            self.tokens.iter().find(|known| known.secret == token).ok_or(Refusal::InvalidCredential)?;
-        let account = self.accounts.iter().find(|account| account.client_id == token.account);
+        let token = self
+            .tokens
+            .iter()
+            .find(|known| known.secret == token)
+            .ok_or(Refusal::InvalidCredential)?;
+        let account = self
+            .accounts
+            .iter()
+            .find(|account| account.client_id == token.account);
         let account = account.ok_or(Refusal::InvalidCredential)?;
         if call_context.now >= token.ends || is_expired(&account.client_id, call_context) {
             return Err(Refusal::InvalidCredential);
         }
-        let may = |action: &str| account.actions.iter().any(|pattern| grants(pattern, action));
+        let may = |action: &str| {
+            account
+                .actions
+                .iter()
+                .any(|pattern| grants(pattern, action))
+        };
         let lacking: Vec<_> = need
             .actions
             .iter()
             .copied()
             .filter(|action| !may(action) || is_revoked(action, call_context))
             .collect();
-        if lacking.is_empty() { Ok(()) } else { Err(Refusal::NotGrantedByIam(lacking)) }
+        if lacking.is_empty() {
+            Ok(())
+        } else {
+            Err(Refusal::NotGrantedByIam(lacking))
+        }
     }
 
     fn check_signed(
@@ -131,63 +166,121 @@ impl OvhAuthenticator {
         self.application(application).ok_or(Refusal::InvalidKey)?;
         let consumer = call.header("x-ovh-consumer").ok_or(Refusal::Anonymous)?;
         let is_key = |key: &&Key| {
-            key.config.application_key == application && key.config.consumer_key.reveal() == consumer
+            key.config.application_key == application
+                && key.config.consumer_key.reveal() == consumer
         };
-        let key = self.keys.iter().find(is_key).ok_or(Refusal::NotCredential)?;
-        let has_ended = key.expires.is_some_and(|expires| call_context.now >= expires);
+        let key = self
+            .keys
+            .iter()
+            .find(is_key)
+            .ok_or(Refusal::NotCredential)?;
+        let has_ended = key
+            .expires
+            .is_some_and(|expires| call_context.now >= expires);
         if key.awaits.is_some() || has_ended || is_expired(application, call_context) {
             return Err(Refusal::InvalidCredential);
         }
         check_signature(key, call, call_context)?;
         if !key.config.allowed_ips.is_empty()
-            && !key.config.allowed_ips.iter().any(|cidr| cidr.contains(call.from))
+            && !key
+                .config
+                .allowed_ips
+                .iter()
+                .any(|cidr| cidr.contains(call.from))
         {
             return Err(Refusal::Forbidden);
         }
         let request = format!("{} {}", call.method, need.path);
         let is_granted = key.config.rules.iter().any(|rule| grants(rule, &request));
-        let is_granted = is_granted && !need.actions.iter().any(|action| is_revoked(action, call_context));
-        if is_granted { Ok(key) } else { Err(Refusal::NotGranted) }
+        let is_granted = is_granted
+            && !need
+                .actions
+                .iter()
+                .any(|action| is_revoked(action, call_context));
+        if is_granted {
+            Ok(key)
+        } else {
+            Err(Refusal::NotGranted)
+        }
     }
 
     /// `POST /auth/oauth2/token`.
-    pub(super) fn token(&mut self, call: &ApiRequest, call_context: &CallContext<'_>) -> ApiResponse {
+    pub(super) fn token(
+        &mut self,
+        call: &ApiRequest,
+        call_context: &CallContext<'_>,
+    ) -> ApiResponse {
         let refuse = |status, error: &str, why: &str| {
             let body = json!({ "error": error, "error_description": why });
-            ApiResponse { error: Some(error.to_owned()), ..ApiResponse::json(status, &body) }
+            ApiResponse {
+                error: Some(error.to_owned()),
+                ..ApiResponse::json(status, &body)
+            }
         };
         let bad = |error, why| refuse(StatusCode::BAD_REQUEST, error, why);
         if call.method != Method::POST {
-            return refuse(StatusCode::METHOD_NOT_ALLOWED, "invalid_request", "the method must be POST");
+            return refuse(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "invalid_request",
+                "the method must be POST",
+            );
         }
         if call.media_type() != "application/x-www-form-urlencoded" {
-            return bad("invalid_request", "the body must be application/x-www-form-urlencoded");
+            return bad(
+                "invalid_request",
+                "the body must be application/x-www-form-urlencoded",
+            );
         }
         let form: Vec<(String, String)> = form_urlencoded::parse(&call.body).into_owned().collect();
-        let field = |name: &str| form.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+        let field = |name: &str| {
+            form.iter()
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value.as_str())
+        };
         match field("grant_type") {
             None => return bad("invalid_request", "grant_type is missing"),
             Some("client_credentials") => {}
-            Some(_) => return bad("unsupported_grant_type", "only client_credentials is supported"),
+            Some(_) => {
+                return bad(
+                    "unsupported_grant_type",
+                    "only client_credentials is supported",
+                );
+            }
         }
         if field("scope").is_some_and(|scope| scope != "all") {
             return bad("invalid_scope", "the scope must be all");
         }
         let in_header = basic(call);
-        let in_header = in_header.as_ref().map(|(id, secret)| (id.as_str(), secret.as_str()));
+        let in_header = in_header
+            .as_ref()
+            .map(|(id, secret)| (id.as_str(), secret.as_str()));
         let given = in_header.or_else(|| field("client_id").zip(field("client_secret")));
         let known = given.and_then(|(id, secret)| {
             let mut accounts = self.accounts.iter();
-            accounts.find(|account| account.client_id == id && account.client_secret.reveal() == secret)
+            accounts
+                .find(|account| account.client_id == id && account.client_secret.reveal() == secret)
         });
-        let Some(account) = known.filter(|account| !is_expired(&account.client_id, call_context)) else {
-            return refuse(StatusCode::UNAUTHORIZED, "invalid_client", "client authentication failed");
+        let Some(account) = known.filter(|account| !is_expired(&account.client_id, call_context))
+        else {
+            return refuse(
+                StatusCode::UNAUTHORIZED,
+                "invalid_client",
+                "client authentication failed",
+            );
         };
         let Ok(secret) = random_name() else {
-            return refuse(StatusCode::INTERNAL_SERVER_ERROR, "server_error", "no randomness");
+            return refuse(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "server_error",
+                "no randomness",
+            );
         };
         let lasts = call_context.config.ovh.token_lasts.0;
-        let token = Token { secret, account: account.client_id.clone(), ends: call_context.now.after(lasts) };
+        let token = Token {
+            secret,
+            account: account.client_id.clone(),
+            ends: call_context.now.after(lasts),
+        };
         let answer = json!({
             "access_token": token.secret,
             "token_type": "Bearer",
@@ -210,15 +303,28 @@ pub(crate) fn basic(call: &ApiRequest) -> Option<(String, String)> {
     Some((name.to_owned(), password.to_owned()))
 }
 
-fn check_signature(key: &Key, call: &ApiRequest, call_context: &CallContext<'_>) -> Result<(), Refusal> {
-    let timestamp = call.header("x-ovh-timestamp").and_then(|value| value.parse::<i64>().ok());
+fn check_signature(
+    key: &Key,
+    call: &ApiRequest,
+    call_context: &CallContext<'_>,
+) -> Result<(), Refusal> {
+    let timestamp = call
+        .header("x-ovh-timestamp")
+        .and_then(|value| value.parse::<i64>().ok());
     let timestamp = timestamp.ok_or(Refusal::QueryTimeOut)?;
     let tolerance = call_context.config.ovh.clock_tolerance.0.as_secs();
     if timestamp.abs_diff(time(call_context)) > tolerance {
         return Err(Refusal::QueryTimeOut);
     }
     let (secret, consumer) = (&key.config.application_secret, &key.config.consumer_key);
-    let expected = signature(secret, consumer, call.method.as_str(), &call.url, &call.body, timestamp);
+    let expected = signature(
+        secret,
+        consumer,
+        call.method.as_str(),
+        &call.url,
+        &call.body,
+        timestamp,
+    );
     if call.header("x-ovh-signature") == Some(expected.as_str()) {
         Ok(())
     } else {
@@ -228,22 +334,35 @@ fn check_signature(key: &Key, call: &ApiRequest, call_context: &CallContext<'_>)
 
 /// The provider's time of day, in seconds since 1970.
 pub(super) fn time(call_context: &CallContext<'_>) -> i64 {
-    let true_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let true_time = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
     let seconds = |duration: Option<twinsite_model::spec::HumanDuration>| {
         i64::try_from(duration.map_or(0, |duration| duration.0.as_secs())).unwrap_or(i64::MAX)
     };
-    let wrong = call_context.schedule.now(call_context.now).find_map(|fault| match fault {
-        ApiFault::Clock { ahead, behind } => Some(seconds(*ahead).saturating_sub(seconds(*behind))),
-        _ => None,
-    });
-    i64::try_from(true_time).unwrap_or(i64::MAX).saturating_add(wrong.unwrap_or(0))
+    let wrong = call_context
+        .schedule
+        .now(call_context.now)
+        .find_map(|fault| match fault {
+            ApiFault::Clock { ahead, behind } => {
+                Some(seconds(*ahead).saturating_sub(seconds(*behind)))
+            }
+            _ => None,
+        });
+    i64::try_from(true_time)
+        .unwrap_or(i64::MAX)
+        .saturating_add(wrong.unwrap_or(0))
 }
 
 fn is_expired(name: &str, call_context: &CallContext<'_>) -> bool {
-    call_context.schedule.now(call_context.now).any(|fault| match fault {
-        ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| key == name),
-        _ => false,
-    })
+    call_context
+        .schedule
+        .now(call_context.now)
+        .any(|fault| match fault {
+            ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| key == name),
+            _ => false,
+        })
 }
 
 fn is_revoked(needed: &str, call_context: &CallContext<'_>) -> bool {

@@ -33,22 +33,32 @@ pub(super) fn ask(
 ) -> Result<Value, Refusal> {
     parameters(call, &[])?;
     let application = call.header("x-ovh-application").ok_or(Refusal::Anonymous)?;
-    let secret = access.application(application).ok_or(Refusal::InvalidKey)?.clone();
+    let secret = access
+        .application(application)
+        .ok_or(Refusal::InvalidKey)?
+        .clone();
     let fields = body(call, &["accessRules", "redirection", "allowedIPs"])?;
-    let rules = fields.get("accessRules").ok_or(Refusal::MissingParameter("accessRules"))?;
-    let rules: Vec<Rule> =
-        Vec::deserialize(rules).map_err(|_| Refusal::InvalidParameter("accessRules", "auth.AccessRule[]"))?;
+    let rules = fields
+        .get("accessRules")
+        .ok_or(Refusal::MissingParameter("accessRules"))?;
+    let rules: Vec<Rule> = Vec::deserialize(rules)
+        .map_err(|_| Refusal::InvalidParameter("accessRules", "auth.AccessRule[]"))?;
     let is_rule = |rule: &Rule| {
-        ["GET", "POST", "PUT", "DELETE"].contains(&rule.method.as_str()) && rule.path.starts_with('/')
+        ["GET", "POST", "PUT", "DELETE"].contains(&rule.method.as_str())
+            && rule.path.starts_with('/')
     };
     if rules.is_empty() || rules.len() > EACH_MAX || !rules.iter().all(is_rule) {
-        return Err(Refusal::InvalidParameter("accessRules", "auth.AccessRule[]"));
+        return Err(Refusal::InvalidParameter(
+            "accessRules",
+            "auth.AccessRule[]",
+        ));
     }
     let allowed: Vec<Cidr> = match fields.get("allowedIPs") {
         None | Some(Value::Null) => Vec::new(),
         Some(given) => {
             let several = Vec::deserialize(given).ok();
-            let several = several.filter(|several: &Vec<Cidr>| (1..=EACH_MAX).contains(&several.len()));
+            let several =
+                several.filter(|several: &Vec<Cidr>| (1..=EACH_MAX).contains(&several.len()));
             several.ok_or(Refusal::InvalidParameter("allowedIPs", "ipBlock[]"))?
         }
     };
@@ -64,7 +74,10 @@ pub(super) fn ask(
         application_key: application.to_owned(),
         application_secret: secret,
         consumer_key,
-        rules: rules.iter().map(|rule| format!("{} {}", rule.method, rule.path)).collect(),
+        rules: rules
+            .iter()
+            .map(|rule| format!("{} {}", rule.method, rule.path))
+            .collect(),
         allowed_ips: allowed,
         expires_after: None,
     };
@@ -82,10 +95,16 @@ pub(super) fn accept(
     call_context: &CallContext<'_>,
 ) -> ApiResponse {
     if call.method != Method::GET {
-        return ApiResponse::html(StatusCode::METHOD_NOT_ALLOWED, "Open this page in a browser");
+        return ApiResponse::html(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "Open this page in a browser",
+        );
     }
     let word = parameter(call, "credentialToken");
-    let key = access.keys.iter_mut().find(|key| key.awaits.is_some() && key.awaits.as_deref() == word);
+    let key = access
+        .keys
+        .iter_mut()
+        .find(|key| key.awaits.is_some() && key.awaits.as_deref() == word);
     let Some(key) = key else {
         return ApiResponse::html(StatusCode::NOT_FOUND, "No key waits for this");
     };
@@ -110,7 +129,11 @@ pub(super) fn current(
 ) -> Result<Value, Refusal> {
     parameters(call, &[])?;
     // Every key may query itself.
-    let key = match access.check(call, &RequiredPermissions { path, actions: &[] }, call_context) {
+    let key = match access.check(
+        call,
+        &RequiredPermissions { path, actions: &[] },
+        call_context,
+    ) {
         Err(Refusal::NotGranted) => access.named(call),
         checked => checked?,
     };
@@ -134,5 +157,7 @@ pub(super) fn current(
 }
 
 fn origin(call: &ApiRequest) -> &str {
-    call.url.strip_suffix(call.path.as_str()).unwrap_or_default()
+    call.url
+        .strip_suffix(call.path.as_str())
+        .unwrap_or_default()
 }

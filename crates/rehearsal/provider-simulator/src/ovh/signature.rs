@@ -36,14 +36,30 @@ mod tests {
                 SimulatorSecret::new("9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk"),
                 SimulatorSecret::new("5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY"),
             );
-            signature(&application, &consumer, method, url, body.as_bytes(), 1_457_018_875)
+            signature(
+                &application,
+                &consumer,
+                method,
+                url,
+                body.as_bytes(),
+                1_457_018_875,
+            )
         };
         let auth = "https://eu.api.ovh.com/1.0/auth";
-        assert_eq!(sign("GET", auth, ""), "$1$e9556054b6309771395efa467c22e627407461ad");
+        assert_eq!(
+            sign("GET", auth, ""),
+            "$1$e9556054b6309771395efa467c22e627407461ad"
+        );
         let body = r#"{"a":"b","c":"d"}"#;
-        assert_eq!(sign("POST", auth, body), "$1$ec2fb5c7a81f64723c77d2e5b609ae6f58a84fc1");
+        assert_eq!(
+            sign("POST", auth, body),
+            "$1$ec2fb5c7a81f64723c77d2e5b609ae6f58a84fc1"
+        );
         let url = "https://eu.api.ovh.com/1.0/ip/198.51.100.7%2F32/move";
         let body = r#"{"to":"ns3000001.ip-203-0-113.eu"}"#;
-        assert_eq!(sign("POST", url, body), "$1$283fa302c5b856ae3bf991af9b8cf734acc53a02");
+        assert_eq!(
+            sign("POST", url, body),
+            "$1$283fa302c5b856ae3bf991af9b8cf734acc53a02"
+        );
     }
 }

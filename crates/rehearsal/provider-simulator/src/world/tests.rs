@@ -13,11 +13,22 @@ fn server(name: &str) -> ServerName {
 }
 
 fn behaviour(takes: &str) -> TaskBehaviour {
-    TaskBehaviour { takes: takes.parse().unwrap(), listed_after: Delay::NONE, ..TaskBehaviour::default() }
+    TaskBehaviour {
+        takes: takes.parse().unwrap(),
+        listed_after: Delay::NONE,
+        ..TaskBehaviour::default()
+    }
 }
 
 fn world(seed: u64, takes: &str) -> ProviderState {
-    ProviderState::new(seed, behaviour(takes), &[Address { block: block(), routed_to: server("gra") }])
+    ProviderState::new(
+        seed,
+        behaviour(takes),
+        &[Address {
+            block: block(),
+            routed_to: server("gra"),
+        }],
+    )
 }
 
 fn at(seconds: u64) -> ScaledInstant {
@@ -26,12 +37,16 @@ fn at(seconds: u64) -> ScaledInstant {
 
 fn ends(line: &str) -> ApiFault {
     let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-    ScheduledApiFault::from_words("task-ends", &words).unwrap().kind
+    ScheduledApiFault::from_words("task-ends", &words)
+        .unwrap()
+        .kind
 }
 
 impl ProviderState {
     fn ask(&mut self, to: &str, now: ScaledInstant, faults: &[ApiFault]) -> TaskId {
-        self.take(block(), Some(server(to)), now, faults.iter()).unwrap().id
+        self.take(block(), Some(server(to)), now, faults.iter())
+            .unwrap()
+            .id
     }
 
     /// Immediately applies all orders that are due.
@@ -57,8 +72,14 @@ impl ProviderState {
 fn a_task_waits_runs_and_moves_the_address() {
     let mut world = world(1, "50s");
     let id = world.ask("sbg", at(0), &[]);
-    assert_eq!((world.pass(at(0)), world.status(id)), (Some(at(5)), Status::Todo));
-    assert_eq!((world.pass(at(5)), world.status(id)), (Some(at(50)), Status::Doing));
+    assert_eq!(
+        (world.pass(at(0)), world.status(id)),
+        (Some(at(5)), Status::Todo)
+    );
+    assert_eq!(
+        (world.pass(at(5)), world.status(id)),
+        (Some(at(50)), Status::Doing)
+    );
     assert_eq!((world.pass(at(49)), world.owner()), (Some(at(50)), "gra"));
     assert_eq!((world.pass(at(50)), world.status(id)), (None, Status::Done));
     assert_eq!((world.owner(), world.is_busy(block())), ("sbg", false));
@@ -70,7 +91,10 @@ fn tasks_run_in_order_and_the_last_call_wins() {
     let (first, second) = (world.ask("sbg", at(0), &[]), world.ask("gra", at(1), &[]));
     world.pass(at(5));
     world.pass(at(50));
-    assert_eq!((world.status(first), world.status(second)), (Status::Done, Status::Todo));
+    assert_eq!(
+        (world.status(first), world.status(second)),
+        (Status::Done, Status::Todo)
+    );
     assert_eq!(world.owner(), "sbg");
     world.pass(at(55));
     world.pass(at(100));
@@ -96,18 +120,28 @@ fn each_failure_mode_gives_its_status_and_route() {
         let is_late = how.contains("delay");
         world.pass(at(1_000));
         world.pass(at(2_000));
-        assert_eq!(world.owner(), if is_late { "sbg" } else { "gra" }, "{how}, later");
+        assert_eq!(
+            world.owner(),
+            if is_late { "sbg" } else { "gra" },
+            "{how}, later"
+        );
     }
 }
 
 #[test]
 fn cancelling_a_stuck_task_unblocks_the_queue() {
     let mut world = world(1, "50s");
-    let (stuck, behind) = (world.ask("sbg", at(0), &[ends("how=stuck")]), world.ask("rbx", at(1), &[]));
+    let (stuck, behind) = (
+        world.ask("sbg", at(0), &[ends("how=stuck")]),
+        world.ask("rbx", at(1), &[]),
+    );
     world.pass(at(5));
     assert_eq!(world.pass(at(1_000)), None, "no data arrives unrequested");
     assert!(world.end(stuck, Status::Cancelled, at(1_000)));
-    assert!(!world.end(stuck, Status::Cancelled, at(1_000)), "it has ended");
+    assert!(
+        !world.end(stuck, Status::Cancelled, at(1_000)),
+        "it has ended"
+    );
     world.pass(at(1_005));
     world.pass(at(1_050));
     assert_eq!((world.status(behind), world.owner()), (Status::Done, "rbx"));
@@ -134,16 +168,24 @@ fn a_manual_move_creates_no_task() {
 fn a_route_that_cannot_be_changed_is_the_providers_error() {
     let mut world = world(1, "0s");
     let id = world.ask("sbg", at(0), &[]);
-    let EngineAction::Route(order) = world.next(at(0)) else { panic!("it is due") };
+    let EngineAction::Route(order) = world.next(at(0)) else {
+        panic!("it is due")
+    };
     world.routed(order, Err("no such device".to_owned()), at(0));
     assert_eq!((world.status(id), world.owner()), (Status::OvhError, "gra"));
-    assert_eq!(world.task(id).unwrap().comment.as_deref(), Some("no such device"));
+    assert_eq!(
+        world.task(id).unwrap().comment.as_deref(),
+        Some("no such device")
+    );
 }
 
 #[test]
 fn the_configured_percentage_of_tasks_fails() {
     let mut world = world(7, "1s");
-    let faults = [ends("how=ovh-error percent=10"), ends("how=stuck percent=5 delay=1s")];
+    let faults = [
+        ends("how=ovh-error percent=10"),
+        ends("how=stuck percent=5 delay=1s"),
+    ];
     let mut counts = BTreeMap::new();
     for call in 0..5_000 {
         let id = world.ask("sbg", at(10 * call), &faults);

@@ -24,8 +24,11 @@ pub(crate) const ADDRESS: &str = "198.51.100.7";
 pub(crate) const GRA: &str = "ns1.ip-203-0-113.eu";
 pub(crate) const SBG: &str = "ns2.ip-203-0-113.eu";
 /// Published and revoked keys of OVH's own tests.
-pub(crate) const KEYS: [&str; 3] =
-    ["TDPKJdwZwAQPwKX2", "9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk", "5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY"];
+pub(crate) const KEYS: [&str; 3] = [
+    "TDPKJdwZwAQPwKX2",
+    "9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk",
+    "5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY",
+];
 
 const CONFIG: &str = r#"
 listen = "127.0.0.1:0"
@@ -146,25 +149,38 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(simulator: &Simulator) -> Self {
         let mut roots = RootCertStore::empty();
-        let authority = rustls::pki_types::CertificateDer::from_pem_slice(simulator.authority().as_bytes());
+        let authority =
+            rustls::pki_types::CertificateDer::from_pem_slice(simulator.authority().as_bytes());
         roots.add(authority.unwrap()).unwrap();
-        let config = ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let config =
+            ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_no_client_auth();
         let address = simulator.address();
-        Self { address, host: address.to_string(), tls: TlsConnector::from(Arc::new(config)), from: None }
+        Self {
+            address,
+            host: address.to_string(),
+            tls: TlsConnector::from(Arc::new(config)),
+            from: None,
+        }
     }
 
     /// Creates a client with another local source address.
     pub(crate) fn from(simulator: &Simulator, ip: &str) -> Self {
-        Self { from: Some(SocketAddr::new(ip.parse().unwrap(), 0)), ..Self::new(simulator) }
+        Self {
+            from: Some(SocketAddr::new(ip.parse().unwrap(), 0)),
+            ..Self::new(simulator)
+        }
     }
 
     /// Creates a client that uses `host` as the provider's host name.
     pub(crate) fn calling(simulator: &Simulator, host: &str) -> Self {
-        Self { host: host.to_owned(), ..Self::new(simulator) }
+        Self {
+            host: host.to_owned(),
+            ..Self::new(simulator)
+        }
     }
 
     pub(crate) async fn send(
@@ -185,25 +201,51 @@ impl Client {
         };
         let stream = stream.map_err(|error| describe(&error))?;
         let name = TlsName::try_from("localhost").unwrap();
-        let stream = self.tls.connect(name, stream).await.map_err(|error| describe(&error))?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| describe(&error))?;
+        let stream = self
+            .tls
+            .connect(name, stream)
+            .await
+            .map_err(|error| describe(&error))?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| describe(&error))?;
         let connection = tokio::spawn(connection);
-        let mut request = Request::builder().method(method).uri(target).header("host", &self.host);
+        let mut request = Request::builder()
+            .method(method)
+            .uri(target)
+            .header("host", &self.host);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let request = request.body(Full::new(bytes::Bytes::from(body.to_owned()))).unwrap();
-        let response = sender.send_request(request).await.map_err(|error| describe(&error))?;
+        let request = request
+            .body(Full::new(bytes::Bytes::from(body.to_owned())))
+            .unwrap();
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|error| describe(&error))?;
         let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(|error| describe(&error))?.to_bytes();
+        let body = body
+            .collect()
+            .await
+            .map_err(|error| describe(&error))?
+            .to_bytes();
         connection.abort();
         let text = String::from_utf8(body.to_vec()).unwrap();
-        Ok(Answer { status: head.status, headers: head.headers, text })
+        Ok(Answer {
+            status: head.status,
+            headers: head.headers,
+            text,
+        })
     }
 
     /// Signs a call with the first key, and sends it.
-    pub(crate) async fn signed(&self, method: Method, path: &str, body: &str) -> Result<Answer, String> {
+    pub(crate) async fn signed(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+    ) -> Result<Answer, String> {
         self.signed_by(KEYS, method, path, body).await
     }
 
@@ -214,7 +256,11 @@ impl Client {
         path: &str,
         body: &str,
     ) -> Result<Answer, String> {
-        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().to_string();
+        let time = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs()
+            .to_string();
         let target = format!("/1.0{path}");
         let [application, secret, consumer] = keys;
         let url = format!("https://{}{target}", self.host);
@@ -239,14 +285,22 @@ impl Client {
 
     /// Starts a move of the address and returns the task number.
     pub(crate) async fn begin(&self, to: &str) -> u64 {
-        let answer = self.post(&format!("/ip/{ADDRESS}/move"), &format!(r#"{{"to":"{to}"}}"#)).await;
+        let answer = self
+            .post(
+                &format!("/ip/{ADDRESS}/move"),
+                &format!(r#"{{"to":"{to}"}}"#),
+            )
+            .await;
         assert_eq!(answer.status, 200, "{}", answer.text);
         answer.json()["taskId"].as_u64().unwrap()
     }
 
     pub(crate) async fn status(&self, task: u64) -> String {
         let answer = self.get(&format!("/ip/{ADDRESS}/task/{task}")).await;
-        answer.json()["status"].as_str().unwrap_or_else(|| panic!("{}", answer.text)).to_owned()
+        answer.json()["status"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{}", answer.text))
+            .to_owned()
     }
 
     /// Waits until a task is in a state.
@@ -257,20 +311,31 @@ impl Client {
             if seen == status {
                 return;
             }
-            assert!(Instant::now() < deadline, "task {task} is {seen}, not {status}");
+            assert!(
+                Instant::now() < deadline,
+                "task {task} is {seen}, not {status}"
+            );
             sleep(Duration::from_millis(5)).await;
         }
     }
 
     pub(crate) async fn routed_to(&self) -> String {
         let answer = self.get(&format!("/ip/{ADDRESS}")).await;
-        answer.json()["routedTo"]["serviceName"].as_str().unwrap_or_default().to_owned()
+        answer.json()["routedTo"]["serviceName"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
     }
 }
 
 pub(crate) fn sign(text: &str) -> String {
     let digest = digest(&SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes());
-    digest.as_ref().iter().fold("$1$".to_owned(), |signature, byte| format!("{signature}{byte:02x}"))
+    digest
+        .as_ref()
+        .iter()
+        .fold("$1$".to_owned(), |signature, byte| {
+            format!("{signature}{byte:02x}")
+        })
 }
 
 /// Whether the call stays pending for 300 ms.

@@ -1,5 +1,9 @@
 //! The simulated providers, from outside: over HTTPS, as their clients see them.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod client;
 mod control;

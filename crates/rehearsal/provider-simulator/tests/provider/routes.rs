@@ -30,14 +30,20 @@ impl Network {
         for (number, server) in (1..).zip(["gra", "sbg"]) {
             let host = network.name(server);
             run(&format!("netns add {host}"))?;
-            run(&format!("-netns {host} link add eth0 type veth peer name {server} netns {router}"))?;
+            run(&format!(
+                "-netns {host} link add eth0 type veth peer name {server} netns {router}"
+            ))?;
             run(&format!("-netns {host} link set lo up"))?;
             run(&format!("-netns {host} link set eth0 up"))?;
-            run(&format!("-netns {host} address add 10.99.{number}.2/24 dev eth0"))?;
+            run(&format!(
+                "-netns {host} address add 10.99.{number}.2/24 dev eth0"
+            ))?;
             // Every server has the address, and only one gets its packets.
             run(&format!("-netns {host} address add {ADDRESS}/32 dev lo"))?;
             run(&format!("-netns {router} link set {server} up"))?;
-            run(&format!("-netns {router} address add 10.99.{number}.1/24 dev {server}"))?;
+            run(&format!(
+                "-netns {router} address add 10.99.{number}.1/24 dev {server}"
+            ))?;
         }
         Ok(network)
     }
@@ -47,7 +53,11 @@ impl Network {
     }
 
     /// Runs `work` on a thread in the host's namespace.
-    fn inside<T: Send + 'static>(&self, host: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
+    fn inside<T: Send + 'static>(
+        &self,
+        host: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
         let namespace = self.name(host);
         let visit = move || {
             let place = File::open(format!("/run/netns/{namespace}")).unwrap();
@@ -74,7 +84,9 @@ impl Network {
             let connected = TcpStream::connect_timeout(&address, Duration::from_secs(2));
             let mut stream = connected.map_err(|error| error.to_string())?;
             let mut name = String::new();
-            stream.read_to_string(&mut name).map_err(|error| error.to_string())?;
+            stream
+                .read_to_string(&mut name)
+                .map_err(|error| error.to_string())?;
             Ok(name)
         })
     }
@@ -89,9 +101,16 @@ impl Drop for Network {
 }
 
 fn run(arguments: &str) -> Result<(), String> {
-    let output = Command::new("ip").args(arguments.split(' ')).output().map_err(|error| error.to_string())?;
+    let output = Command::new("ip")
+        .args(arguments.split(' '))
+        .output()
+        .map_err(|error| error.to_string())?;
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() { Ok(()) } else { Err(format!("ip {arguments}: {stderr}")) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("ip {arguments}: {stderr}"))
+    }
 }
 
 #[tokio::test]
@@ -102,24 +121,41 @@ async fn packets_follow_the_providers_routing() {
     };
     network.serve("gra");
     network.serve("sbg");
-    let namespace = format!("namespace = \"{}\"\ntime_scale = 1000", network.name("router"));
+    let namespace = format!(
+        "namespace = \"{}\"\ntime_scale = 1000",
+        network.name("router")
+    );
     let replaced = [
         ("time_scale = 1000", namespace.as_str()),
         ("number = 1", "number = 1\nvia = \"10.99.1.2\""),
-        ("number = 2", "number = 2\nvia = \"10.99.2.2\"\ndevice = \"sbg\""),
+        (
+            "number = 2",
+            "number = 2\nvia = \"10.99.2.2\"\ndevice = \"sbg\"",
+        ),
         // Only IPv4 is routed here.
-        ("[[address]]\nblock = \"2001:db8:f::/64\"\nrouted_to = \"ns1.ip-203-0-113.eu\"\n", ""),
+        (
+            "[[address]]\nblock = \"2001:db8:f::/64\"\nrouted_to = \"ns1.ip-203-0-113.eu\"\n",
+            "",
+        ),
     ];
     let simulator = simulator(SimulatedProvider::Ovh, &replaced).await;
     let client = Client::new(&simulator);
     assert_eq!(network.answers().as_deref(), Ok("gra"), "from the start");
     let task = client.begin(SBG).await;
     client.until(task, "done").await;
-    assert_eq!(network.answers().as_deref(), Ok("sbg"), "when it reports its end");
+    assert_eq!(
+        network.answers().as_deref(),
+        Ok("sbg"),
+        "when it reports its end"
+    );
     simulator.fault(fault("task-ends how=not-routed")).unwrap();
     let task = client.begin(GRA).await;
     client.until(task, "done").await;
-    assert_eq!(network.answers().as_deref(), Ok("sbg"), "only the report changed");
+    assert_eq!(
+        network.answers().as_deref(),
+        Ok("sbg"),
+        "only the report changed"
+    );
     simulator.stop().await;
     network.answers().unwrap_err();
 }

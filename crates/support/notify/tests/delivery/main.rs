@@ -1,5 +1,10 @@
 //! Tests every kind of target against servers that record their requests.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod chats;
 
@@ -9,7 +14,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use twinsite_notify::{
-    LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency, NotifyConfig,
+    LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency,
+    NotifyConfig,
 };
 
 const SOON: Duration = Duration::from_secs(20);
@@ -51,13 +57,18 @@ fn http(statuses: &'static [u16]) -> (SocketAddr, Receiver<String>) {
 }
 
 /// An HTTP server that chooses the status from the request's number and body.
-fn http_server(status: impl Fn(usize, &str) -> u16 + Send + 'static) -> (SocketAddr, Receiver<String>) {
+fn http_server(
+    status: impl Fn(usize, &str) -> u16 + Send + 'static,
+) -> (SocketAddr, Receiver<String>) {
     server(move |stream, number| {
         let (mut head, mut length) = (String::new(), 0);
         while !head.ends_with("\r\n\r\n") {
             let begin = head.len();
             stream.read_line(&mut head).unwrap();
-            if let Some(value) = head[begin..].to_ascii_lowercase().strip_prefix("content-length:") {
+            if let Some(value) = head[begin..]
+                .to_ascii_lowercase()
+                .strip_prefix("content-length:")
+            {
                 length = value.trim().parse().unwrap();
             }
         }
@@ -65,7 +76,8 @@ fn http_server(status: impl Fn(usize, &str) -> u16 + Send + 'static) -> (SocketA
         stream.read_exact(&mut body).unwrap();
         let body = String::from_utf8(body).unwrap();
         let status = status(number, &body);
-        let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        let answer =
+            format!("HTTP/1.1 {status} x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         stream.get_mut().write_all(answer.as_bytes()).unwrap();
         head + &body
     })
@@ -110,17 +122,35 @@ fn target(folder: &tempfile::TempDir, kind: &str, secret: &str) -> NotificationT
 async fn a_webhook_gets_json_and_a_topic_gets_text() {
     let folder = tempfile::tempdir().unwrap();
     let (address, receiver) = http(&[200]);
-    target(&folder, "webhook", &format!("http://{address}/hook?key=1")).deliver(&message()).await.unwrap();
+    target(&folder, "webhook", &format!("http://{address}/hook?key=1"))
+        .deliver(&message())
+        .await
+        .unwrap();
     let request = receiver.recv_timeout(SOON).unwrap();
-    assert!(request.starts_with("POST /hook?key=1 HTTP/1.1\r\n"), "{request}");
+    assert!(
+        request.starts_with("POST /hook?key=1 HTTP/1.1\r\n"),
+        "{request}"
+    );
     let body: Value = serde_json::from_str(request.split("\r\n\r\n").nth(1).unwrap()).unwrap();
-    assert_eq!((&body["urgency"], &body["title"]), (&"alarm".into(), &message().title.into()));
-    assert_eq!(body["text"], format!("{}\n{}", message().title, message().text));
+    assert_eq!(
+        (&body["urgency"], &body["title"]),
+        (&"alarm".into(), &message().title.into())
+    );
+    assert_eq!(
+        body["text"],
+        format!("{}\n{}", message().title, message().text)
+    );
 
-    target(&folder, "ntfy", &format!("http://{address}/topic")).deliver(&message()).await.unwrap();
+    target(&folder, "ntfy", &format!("http://{address}/topic"))
+        .deliver(&message())
+        .await
+        .unwrap();
     let request = receiver.recv_timeout(SOON).unwrap();
     let (head, body) = request.split_once("\r\n\r\n").unwrap();
-    assert!(head.to_ascii_lowercase().contains("priority: urgent"), "{head}");
+    assert!(
+        head.to_ascii_lowercase().contains("priority: urgent"),
+        "{head}"
+    );
     assert_eq!(body, format!("{}\n{}", message().title, message().text));
 }
 
@@ -136,12 +166,22 @@ async fn mail_reaches_every_recipient() {
         password.path().display()
     );
     let config: NotifyConfig = toml::from_str(&text).unwrap();
-    NotificationTarget::all(&config)[0].deliver(&message()).await.unwrap();
+    NotificationTarget::all(&config)[0]
+        .deliver(&message())
+        .await
+        .unwrap();
     let transcript = receiver.recv_timeout(SOON).unwrap();
     let readers = ["RCPT TO:<ada@example.org>", "RCPT TO:<bob@example.org>"];
-    let login = ["EHLO wit-1.example.org\r\n", "AUTH PLAIN AGFkYQB0d28gd29yZHM=\r\n"];
-    let headers =
-        ["From: twinsite@example.org", "Subject: ", "Message-ID: <", ".wit-1.meet@example.org>\r\n"];
+    let login = [
+        "EHLO wit-1.example.org\r\n",
+        "AUTH PLAIN AGFkYQB0d28gd29yZHM=\r\n",
+    ];
+    let headers = [
+        "From: twinsite@example.org",
+        "Subject: ",
+        "Message-ID: <",
+        ".wit-1.meet@example.org>\r\n",
+    ];
     for line in readers.into_iter().chain(login).chain(headers) {
         assert!(transcript.contains(line), "{line}: {transcript}");
     }
@@ -160,11 +200,22 @@ async fn distinguishes_permanent_from_temporary_errors() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let closed = socket.local_addr().unwrap();
-    let gone = target(&folder, "webhook", &format!("http://{closed}/secret")).deliver(&message()).await;
+    let gone = target(&folder, "webhook", &format!("http://{closed}/secret"))
+        .deliver(&message())
+        .await;
     let gone = gone.unwrap_err();
-    assert!(gone.retryable() && !gone.to_string().contains("secret"), "{gone}");
-    let none = target(&folder, "webhook", "two words").deliver(&message()).await.unwrap_err();
-    assert!(!none.retryable() && none.to_string().contains("webhook: "), "{none}");
+    assert!(
+        gone.retryable() && !gone.to_string().contains("secret"),
+        "{gone}"
+    );
+    let none = target(&folder, "webhook", "two words")
+        .deliver(&message())
+        .await
+        .unwrap_err();
+    assert!(
+        !none.retryable() && none.to_string().contains("webhook: "),
+        "{none}"
+    );
 }
 
 #[tokio::test]
@@ -175,8 +226,10 @@ async fn a_temporary_failure_is_retried() {
     let dispatcher = NotificationDispatcher::default();
     set_target(&dispatcher, target);
     dispatcher.send(&message());
-    let both =
-        tokio::task::spawn_blocking(move || [receiver.recv_timeout(SOON), receiver.recv_timeout(SOON)]).await;
+    let both = tokio::task::spawn_blocking(move || {
+        [receiver.recv_timeout(SOON), receiver.recv_timeout(SOON)]
+    })
+    .await;
     let [first, second] = both.unwrap().map(Result::unwrap);
     assert_eq!(first, second);
 }
@@ -189,18 +242,30 @@ fn set_target(dispatcher: &NotificationDispatcher, target: NotificationTarget) {
 
 #[tokio::test]
 async fn a_late_target_gets_only_the_active_alarms() {
-    let (folder, dispatcher) = (tempfile::tempdir().unwrap(), NotificationDispatcher::default());
-    let with = |urgency| Message { urgency, ..message() };
+    let (folder, dispatcher) = (
+        tempfile::tempdir().unwrap(),
+        NotificationDispatcher::default(),
+    );
+    let with = |urgency| Message {
+        urgency,
+        ..message()
+    };
     dispatcher.send_alarm("withdrawn", &with(NotificationUrgency::Alarm));
     dispatcher.withdraw_alarms();
     dispatcher.send_alarm("active", &with(NotificationUrgency::Alarm));
     dispatcher.send_alarm("ended", &with(NotificationUrgency::Alarm));
     dispatcher.send_alarm("ended", &with(NotificationUrgency::Over));
     let (address, receiver) = http(&[200]);
-    set_target(&dispatcher, target(&folder, "webhook", &format!("http://{address}/")));
+    set_target(
+        &dispatcher,
+        target(&folder, "webhook", &format!("http://{address}/")),
+    );
     assert_eq!(
         ["withdrawn", "active", "ended"].map(|subject| dispatcher.is_waiting(subject)),
         [false, true, false]
     );
-    tokio::task::spawn_blocking(move || receiver.recv_timeout(SOON)).await.unwrap().unwrap();
+    tokio::task::spawn_blocking(move || receiver.recv_timeout(SOON))
+        .await
+        .unwrap()
+        .unwrap();
 }

@@ -49,16 +49,34 @@ impl Clients {
     /// Returns when all clients are in their rooms.
     pub(super) async fn connect(layout: &Layout, count: usize) -> Result<Self, BenchError> {
         let mut config = client_config(KeyExchange::Browser).map_err(BenchError::io("TLS"))?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build();
         let runtime = runtime.map_err(BenchError::io("the clients' runtime"))?;
-        let ((sender, joins), turns) = (mpsc::unbounded_channel(), Arc::new(Semaphore::new(AT_A_TIME)));
+        let ((sender, joins), turns) = (
+            mpsc::unbounded_channel(),
+            Arc::new(Semaphore::new(AT_A_TIME)),
+        );
         for number in 0..count {
             config.resumption = Resumption::in_memory_sessions(SESSIONS);
-            let (from, to) = (layout.client(number), SocketAddr::new(layout.floating.ip(), HTTPS_PORT));
-            let client = Client { number, from, to, tls: Arc::new(config.clone()).into() };
+            let (from, to) = (
+                layout.client(number),
+                SocketAddr::new(layout.floating.ip(), HTTPS_PORT),
+            );
+            let client = Client {
+                number,
+                from,
+                to,
+                tls: Arc::new(config.clone()).into(),
+            };
             runtime.spawn(client.run(Arc::clone(&turns), sender.clone()));
         }
-        let mut this = Self { runtime: Some(runtime), count, joins };
+        let mut this = Self {
+            runtime: Some(runtime),
+            count,
+            joins,
+        };
         this.next_joins().await?;
         Ok(this)
     }
@@ -68,7 +86,10 @@ impl Clients {
         let (mut joins, began) = (BTreeMap::new(), Instant::now());
         while joins.len() < self.count {
             if began.elapsed() > EFFECT_TIMEOUT {
-                return Err(BenchError::TimedOut(format!("{} clients", self.count - joins.len())));
+                return Err(BenchError::TimedOut(format!(
+                    "{} clients",
+                    self.count - joins.len()
+                )));
             }
             sleep(RETRY_PAUSE).await;
             joins.extend(std::iter::from_fn(|| self.joins.try_recv().ok()));
@@ -81,7 +102,10 @@ impl Clients {
 
 impl Drop for Clients {
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        self.runtime
+            .take()
+            .into_iter()
+            .for_each(Runtime::shutdown_background);
     }
 }
 
@@ -103,9 +127,15 @@ impl Client {
             };
             drop(turn.take());
             let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
-            let join = Join { at: Instant::now(), failures: std::mem::take(&mut failures), is_resumed };
+            let join = Join {
+                at: Instant::now(),
+                failures: std::mem::take(&mut failures),
+                is_resumed,
+            };
             joins.send((self.number, join)).ok();
-            while timeout(PING_INTERVAL, copy(&mut stream, &mut sink())).await.is_err()
+            while timeout(PING_INTERVAL, copy(&mut stream, &mut sink()))
+                .await
+                .is_err()
                 && stream.write_all(&PING).await.is_ok()
             {}
         }
@@ -113,10 +143,19 @@ impl Client {
 
     async fn join(&self) -> Option<TlsStream<TcpStream>> {
         let socket = TcpSocket::new_v4().ok()?;
-        socket.bind(SocketAddr::new(self.from, 0)).and_then(|()| socket.set_nodelay(true)).ok()?;
+        socket
+            .bind(SocketAddr::new(self.from, 0))
+            .and_then(|()| socket.set_nodelay(true))
+            .ok()?;
         let stream = socket.connect(self.to).await.ok()?;
-        let mut stream = self.tls.connect("localhost".try_into().ok()?, stream).await.ok()?;
+        let mut stream = self
+            .tls
+            .connect("localhost".try_into().ok()?, stream)
+            .await
+            .ok()?;
         let room = format!("room-{}", self.number / ROOM_SIZE);
-        upgrade(&mut stream, self.to, &room, self.number).await.map(|()| stream)
+        upgrade(&mut stream, self.to, &room, self.number)
+            .await
+            .map(|()| stream)
     }
 }

@@ -25,24 +25,47 @@ impl HaproxyPair {
         program: &Path,
         owner: &NodeName,
     ) -> Result<Self, BenchError> {
-        let (layout, folder) = (rig.cluster.layout().clone(), rig.cluster.directory().to_owned());
+        let (layout, folder) = (
+            rig.cluster.layout().clone(),
+            rig.cluster.directory().to_owned(),
+        );
         let mut replaced = rig.cluster.processes();
         replaced.retain(|process| !matches!(process, ProcessName::Instance(_)));
         rig.cluster.kill_all(&replaced).await?;
-        rig.lab.iter().try_for_each(|lab| lab.clear_hosts(layout.floating.ip()))?;
+        rig.lab
+            .iter()
+            .try_for_each(|lab| lab.clear_hosts(layout.floating.ip()))?;
         let write = |name: &str, text: String| {
-            fs::write(folder.join(name), text).map(|()| folder.join(name)).map_err(BenchError::io(name))
+            fs::write(folder.join(name), text)
+                .map(|()| folder.join(name))
+                .map_err(BenchError::io(name))
         };
-        fs::copy(folder.join("tls.key"), folder.join("tls.pem.key")).map_err(BenchError::io("tls.key"))?;
+        fs::copy(folder.join("tls.key"), folder.join("tls.pem.key"))
+            .map_err(BenchError::io("tls.key"))?;
         // Three keys of 48 bytes, in base64.
-        write("tickets", ["A", "B", "C"].map(|digit| digit.repeat(64) + "\n").concat())?;
+        write(
+            "tickets",
+            ["A", "B", "C"]
+                .map(|digit| digit.repeat(64) + "\n")
+                .concat(),
+        )?;
         let config = write("haproxy.cfg", haproxy_config(&layout, owner, &folder))?;
         let mut children = Children::new().map_err(BenchError::io("the peers' processes"))?;
-        for host in layout.nodes.iter().filter(|node| node.kind.may_own()).map(|node| &node.name) {
+        for host in layout
+            .nodes
+            .iter()
+            .filter(|node| node.kind.may_own())
+            .map(|node| &node.name)
+        {
             let (mut haproxy, mut keepalived) = (Command::new(program), Command::new("keepalived"));
             haproxy.args(["-db", "-f"]).arg(&config);
-            let vrrp = write(&format!("{host}.conf"), keepalived_config(&layout, host == owner))?;
-            keepalived.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(&vrrp);
+            let vrrp = write(
+                &format!("{host}.conf"),
+                keepalived_config(&layout, host == owner),
+            )?;
+            keepalived
+                .args(["--dont-fork", "--log-console", "--vrrp", "--use-file"])
+                .arg(&vrrp);
             keepalived
                 .arg("--pid")
                 .arg(vrrp.with_extension("pid"))
@@ -52,7 +75,12 @@ impl HaproxyPair {
                 (ProcessName::Node(host.clone()), haproxy),
                 (ProcessName::Guardian(host.clone()), keepalived),
             ] {
-                children.spawn(&name, on_host(host.as_str(), &command), &rig.cluster.log(&name), false)?;
+                children.spawn(
+                    &name,
+                    on_host(host.as_str(), &command),
+                    &rig.cluster.log(&name),
+                    false,
+                )?;
             }
         }
         tokio::time::sleep(ELECTION).await;
@@ -62,7 +90,9 @@ impl HaproxyPair {
     /// Kills HAProxy, and stops keepalived after its exit, as `BindsTo=` in a unit does. A check script would be slower.
     pub(super) async fn kill(&mut self, host: &NodeName) -> Result<(), BenchError> {
         self.0.kill(&ProcessName::Node(host.clone())).await?;
-        Ok(self.0.signal(&ProcessName::Guardian(host.clone()), Signal::TERM)?)
+        Ok(self
+            .0
+            .signal(&ProcessName::Guardian(host.clone()), Signal::TERM)?)
     }
 
     pub(super) async fn stop(mut self) {
@@ -90,9 +120,18 @@ listen meeting
 "
     );
     for instance in &layout.instances {
-        let role =
-            if layout.node(owner).is_some_and(|node| node.site == instance.site) { "" } else { " backup" };
-        text += &format!("  server {} {} check{role}\n", instance.name, instance.address);
+        let role = if layout
+            .node(owner)
+            .is_some_and(|node| node.site == instance.site)
+        {
+            ""
+        } else {
+            " backup"
+        };
+        text += &format!(
+            "  server {} {} check{role}\n",
+            instance.name, instance.address
+        );
     }
     text
 }

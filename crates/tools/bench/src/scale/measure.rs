@@ -45,13 +45,19 @@ pub(super) struct ScaleRow {
     pub(super) traffic_kb_per_second: Option<f64>,
 }
 
-pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Result<ScaleRow, BenchError> {
+pub(super) async fn measure(
+    rig: &mut Rig,
+    series: Series,
+    size: usize,
+) -> Result<ScaleRow, BenchError> {
     rig.settle().await?;
     let mut applied = Vec::new();
     rig.apply(|spec| series.grow(spec, size)).await?;
     rig.settle().await?;
     for _ in 0..ROUNDS {
-        let time = rig.apply(|spec| spec.policy.pause_default.0 += Duration::from_secs(1)).await?;
+        let time = rig
+            .apply(|spec| spec.policy.pause_default.0 += Duration::from_secs(1))
+            .await?;
         applied.push(time);
         sleep(time * 4).await; // the other nodes still work on this specification, on the same processors
     }
@@ -61,20 +67,42 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
     let mut owner = takeover::gather(rig).await?;
     // The traffic between the sites depends on the leader's place.
     wait_for_leader_elsewhere(rig, &owner).await?;
-    let sockets = if matches!(series, Series::Connections | Series::InterfaceConnections) { size } else { 0 };
+    let sockets = if matches!(series, Series::Connections | Series::InterfaceConnections) {
+        size
+    } else {
+        0
+    };
     let mut open = open_sockets(rig, sockets).await?;
     sleep(IDLE / 4).await;
-    let (began, cpu, bytes) = (Instant::now(), rig.cpu_times(), rig.cluster.bytes_between_sites());
+    let (began, cpu, bytes) = (
+        Instant::now(),
+        rig.cpu_times(),
+        rig.cluster.bytes_between_sites(),
+    );
     // A part of the probes' interval may contain all probes or none.
-    sleep(if series == Series::Upstreams { rig.spec.health.interval.0 } else { IDLE }).await;
+    sleep(if series == Series::Upstreams {
+        rig.spec.health.interval.0
+    } else {
+        IDLE
+    })
+    .await;
     let seconds = began.elapsed().as_secs_f64();
-    let busiest =
-        rig.cpu_times().into_iter().zip(cpu).map(|(after, before)| after.saturating_sub(before)).max();
+    let busiest = rig
+        .cpu_times()
+        .into_iter()
+        .zip(cpu)
+        .map(|(after, before)| after.saturating_sub(before))
+        .max();
     let traffic = (rig.cluster.bytes_between_sites() - bytes) as f64 / seconds;
     let nodes = rig.cluster.layout().nodes.iter();
-    let memory = nodes.map(|node| accounting::anonymous_memory(&rig.process(&node.name))).max();
+    let memory = nodes
+        .map(|node| accounting::anonymous_memory(&rig.process(&node.name)))
+        .max();
     let mut takeovers = Vec::new();
-    for fault in [OwnerFault::Killed; ROUNDS].into_iter().chain([OwnerFault::Frozen]) {
+    for fault in [OwnerFault::Killed; ROUNDS]
+        .into_iter()
+        .chain([OwnerFault::Frozen])
+    {
         if !takeovers.is_empty() {
             owner = takeover::gather(rig).await?;
             drop(open);
@@ -91,13 +119,23 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
     sleep(Duration::from_millis(1_100)).await; // an ended process is noticed after a second
     rig.settle().await?;
     if rig.ended > 0 {
-        return Err(BenchError::Unexpected(format!("{} processes ended without a fault", rig.ended)));
+        return Err(BenchError::Unexpected(format!(
+            "{} processes ended without a fault",
+            rig.ended
+        )));
     }
-    let killed = |time: fn(&Takeover) -> Duration| median(takeovers[..ROUNDS].iter().map(time).collect());
-    let (spread, has_spread) =
-        (|it: &Takeover| it.all.saturating_sub(it.first), rig.spec.floating_ips.len() > 1);
+    let killed =
+        |time: fn(&Takeover) -> Duration| median(takeovers[..ROUNDS].iter().map(time).collect());
+    let (spread, has_spread) = (
+        |it: &Takeover| it.all.saturating_sub(it.first),
+        rig.spec.floating_ips.len() > 1,
+    );
     // The node that has bootstrapped the cluster waits for Raft's start delay, and the others do not.
-    let start = takeovers.iter().map(|it| it.start).min().unwrap_or_default();
+    let start = takeovers
+        .iter()
+        .map(|it| it.start)
+        .min()
+        .unwrap_or_default();
     Ok(ScaleRow {
         series,
         size,
@@ -105,7 +143,12 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
         decide_ms: Some(killed(|takeover| takeover.decided)),
         killed_ms: killed(|takeover| takeover.all),
         spread_ms: has_spread.then(|| killed(spread)),
-        spread_max_ms: takeovers.iter().map(spread).max().filter(|_| has_spread).map(millis),
+        spread_max_ms: takeovers
+            .iter()
+            .map(spread)
+            .max()
+            .filter(|_| has_spread)
+            .map(millis),
         frozen_ms: Some(millis(takeovers[ROUNDS].all)),
         start_ms: millis(start),
         cpu_percent: busiest.unwrap_or_default().as_secs_f64() / seconds * 100.0,
@@ -127,8 +170,13 @@ fn median(mut times: Vec<Duration>) -> f64 {
 async fn open_sockets(rig: &Rig, count: usize) -> Result<Vec<TcpStream>, BenchError> {
     let layout = rig.cluster.layout();
     let join = async |number: usize| {
-        join_room(layout.client(number), layout.floating, &format!("room-{}", number / ROOM_SIZE), number)
-            .await
+        join_room(
+            layout.client(number),
+            layout.floating,
+            &format!("room-{}", number / ROOM_SIZE),
+            number,
+        )
+        .await
     };
     let open: Vec<_> = stream::iter(0..count)
         .map(join)
@@ -137,7 +185,10 @@ async fn open_sockets(rig: &Rig, count: usize) -> Result<Vec<TcpStream>, BenchEr
         .collect()
         .await;
     if open.len() < count {
-        return Err(BenchError::Unexpected(format!("only {} of {count} WebSockets opened", open.len())));
+        return Err(BenchError::Unexpected(format!(
+            "only {} of {count} WebSockets opened",
+            open.len()
+        )));
     }
     Ok(open)
 }
@@ -150,13 +201,21 @@ async fn fill_redis(rig: &mut Rig, rooms: usize) -> Result<(), BenchError> {
     let prefix = format!("twinsite:{{{}}}:pin:", layout.cluster);
     // A node writes the first pin, so that the copies have the real format.
     let _socket = join_room(layout.client(0), layout.floating, "first", 0).await;
-    let keys: Vec<String> = redis::cmd("KEYS").arg(format!("{prefix}*")).query_async(&mut connection).await?;
-    let pin: String = redis::cmd("GET").arg(keys.first()).query_async(&mut connection).await?;
+    let keys: Vec<String> = redis::cmd("KEYS")
+        .arg(format!("{prefix}*"))
+        .query_async(&mut connection)
+        .await?;
+    let pin: String = redis::cmd("GET")
+        .arg(keys.first())
+        .query_async(&mut connection)
+        .await?;
     for first in (0..rooms).step_by(10_000) {
         let mut command = redis::cmd("MSET");
         for number in first..rooms.min(first + 10_000) {
             let room = RoomKey(
-                (number as u128).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835).to_be_bytes(),
+                (number as u128)
+                    .wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
+                    .to_be_bytes(),
             );
             command.arg(format!("{prefix}{room}")).arg(&pin);
         }
@@ -172,7 +231,13 @@ async fn fill_redis(rig: &mut Rig, rooms: usize) -> Result<(), BenchError> {
     let is_quiet = async || {
         let before: Duration = rig.cpu_times().into_iter().sum();
         sleep(Duration::from_millis(500)).await;
-        rig.cpu_times().into_iter().sum::<Duration>().saturating_sub(before) < Duration::from_millis(150)
+        rig.cpu_times()
+            .into_iter()
+            .sum::<Duration>()
+            .saturating_sub(before)
+            < Duration::from_millis(150)
     };
-    wait_until("the nodes to load the rooms", Duration::ZERO, is_quiet).await.map(drop)
+    wait_until("the nodes to load the rooms", Duration::ZERO, is_quiet)
+        .await
+        .map(drop)
 }

@@ -10,7 +10,9 @@ use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpe
 const UPSTREAMS_OF_ROUTES: usize = 100;
 
 /// One dimension. The others keep their usual size: five nodes, six upstreams, one route and one floating IP.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
+)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Series {
     Upstreams,
@@ -60,8 +62,16 @@ impl Series {
     }
 
     pub(super) fn shape(self, size: usize) -> ClusterShape {
-        let edge_nodes = if self == Self::EdgeNodes { size as u8 } else { 0 };
-        ClusterShape { edge_nodes, announce: AnnounceMode::Site, ..ClusterShape::default() }
+        let edge_nodes = if self == Self::EdgeNodes {
+            size as u8
+        } else {
+            0
+        };
+        ClusterShape {
+            edge_nodes,
+            announce: AnnounceMode::Site,
+            ..ClusterShape::default()
+        }
     }
 
     /// Grows the specification to a size.
@@ -72,18 +82,27 @@ impl Series {
                 add_upstreams(spec, UPSTREAMS_OF_ROUTES);
                 let route = |n| {
                     let hosts = vec![format!("site-{n}.example.org")];
-                    Some(RouteSpec { hosts, ..RouteSpec::new(format!("site-{n}").parse().ok()?) })
+                    Some(RouteSpec {
+                        hosts,
+                        ..RouteSpec::new(format!("site-{n}").parse().ok()?)
+                    })
                 };
                 spec.routes.splice(0..0, (1..size).filter_map(route));
             }
             Self::FloatingIps | Self::InterfaceIps => {
                 let first = spec.floating_ips[0].clone();
-                let IpAddr::V4(address) = first.address else { return };
+                let IpAddr::V4(address) = first.address else {
+                    return;
+                };
                 // On loopback only the first address has a relay, so the others are in a network that nodes dial directly.
                 let [a, b, ..] = address.octets();
                 let ip = |n: usize| {
                     let address = Ipv4Addr::new(a, b, 5, n as u8).into();
-                    Some(FloatingIpSpec { name: format!("ip-{n}").parse().ok()?, address, ..first.clone() })
+                    Some(FloatingIpSpec {
+                        name: format!("ip-{n}").parse().ok()?,
+                        address,
+                        ..first.clone()
+                    })
                 };
                 spec.floating_ips.extend((1..size).filter_map(ip));
             }
@@ -100,7 +119,11 @@ impl Series {
 fn add_upstreams(spec: &mut ClusterSpec, total: usize) {
     let upstream = |n: usize| {
         let address = format!("127.60.{}.{}:3500", n / 250, n % 250 + 1);
-        Some(UpstreamSpec::new(format!("more-{n}").parse().ok()?, spec.sites[n % 2].name.clone(), address))
+        Some(UpstreamSpec::new(
+            format!("more-{n}").parse().ok()?,
+            spec.sites[n % 2].name.clone(),
+            address,
+        ))
     };
     let more: Vec<_> = (spec.upstreams.len()..total).filter_map(upstream).collect();
     spec.upstreams.extend(more);

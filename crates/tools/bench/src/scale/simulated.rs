@@ -12,8 +12,8 @@ const VOTERS: usize = 5;
 /// Times are simulated. Processor time and memory are those of this process, divided by the nodes.
 pub(super) fn measure(edges: usize) -> Result<ScaleRow, BenchError> {
     let (me, mut samples) = ([std::process::id()].into(), Vec::new());
-    let count =
-        u16::try_from(edges).map_err(|_| BenchError::Unexpected(format!("{edges} nodes are too many")))?;
+    let count = u16::try_from(edges)
+        .map_err(|_| BenchError::Unexpected(format!("{edges} nodes are too many")))?;
     let observe = || samples.push((accounting::cpu_time(&me), accounting::anonymous_memory(&me)));
     let times = simulate_edges(count, IDLE, observe).map_err(BenchError::Unexpected)?;
     let ((before, _), (after, memory), nodes) = (samples[0], samples[1], (edges + VOTERS) as f64);

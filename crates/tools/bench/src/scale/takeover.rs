@@ -45,12 +45,24 @@ pub(super) async fn measure(
     fault: OwnerFault,
 ) -> Result<Takeover, BenchError> {
     rig.api.reset_breaker().await?;
-    let (client, port) = (rig.cluster.layout().client(0), rig.cluster.layout().floating.port());
-    let addresses: Vec<_> =
-        rig.spec.floating_ips.iter().map(|ip| SocketAddr::new(ip.address, port)).collect();
+    let (client, port) = (
+        rig.cluster.layout().client(0),
+        rig.cluster.layout().floating.port(),
+    );
+    let addresses: Vec<_> = rig
+        .spec
+        .floating_ips
+        .iter()
+        .map(|ip| SocketAddr::new(ip.address, port))
+        .collect();
     let pause = (PAUSE_PER_ADDRESS * addresses.len() as u32).max(PAUSE_MIN);
     let process = ProcessName::Node(owner.clone());
-    let (began, wall) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    let (began, wall) = (
+        Instant::now(),
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default(),
+    );
     let inject = async {
         match fault {
             OwnerFault::Killed => rig.cluster.kill(&process).await.map_err(BenchError::from),
@@ -61,15 +73,22 @@ pub(super) async fn measure(
         sleep(PAUSE_PER_ADDRESS * number).await; // spreads the requests
         let successor = wait_for_successor(client, *address, owner, pause);
         let timed_out = |_| BenchError::TimedOut(format!("a takeover of {address}"));
-        timeout(EFFECT_TIMEOUT, successor).await.map(|()| began.elapsed()).map_err(timed_out)
+        timeout(EFFECT_TIMEOUT, successor)
+            .await
+            .map(|()| began.elapsed())
+            .map_err(timed_out)
     });
     let ((), times) = tokio::try_join!(biased; inject, try_join_all(served))?;
     rig.cluster.kill(&process).await?;
     let state = rig.settle().await?;
     let decided = last_decision(&state, owner, wall)?.saturating_sub(wall);
     rig.cluster.start_process(&process)?;
-    let node =
-        rig.cluster.layout().node(owner).cloned().ok_or_else(|| BenchError::TimedOut(owner.to_string()))?;
+    let node = rig
+        .cluster
+        .layout()
+        .node(owner)
+        .cloned()
+        .ok_or_else(|| BenchError::TimedOut(owner.to_string()))?;
     let start = rig.wait_ready(&node).await?;
     let (first, all) = (times.iter().min(), times.iter().max());
     Ok(Takeover {
@@ -84,8 +103,14 @@ pub(super) async fn measure(
 async fn wait_for_successor(client: IpAddr, at: SocketAddr, lost: &NodeName, pause: Duration) {
     loop {
         let mut connection = connect(client, at, pause).await;
-        let page = connection.get(at, IDENTITY_PATH, REQUEST_TIMEOUT).await.ok();
-        if page.and_then(|page| page.identity).is_some_and(|identity| identity.node != *lost) {
+        let page = connection
+            .get(at, IDENTITY_PATH, REQUEST_TIMEOUT)
+            .await
+            .ok();
+        if page
+            .and_then(|page| page.identity)
+            .is_some_and(|identity| identity.node != *lost)
+        {
             return;
         }
     }
@@ -105,17 +130,29 @@ async fn connect(client: IpAddr, at: SocketAddr, pause: Duration) -> KeepAliveCo
 
 /// Returns the start of the last move since `fault`. Checks that the history has a move for each address, and that the
 /// breaker counted one loss.
-fn last_decision(state: &v1::State, owner: &NodeName, fault: Duration) -> Result<Duration, BenchError> {
-    let from_owner =
-        |it: &&v1::Operation| it.from.as_ref().is_some_and(|from| from.node_name == owner.as_str());
+fn last_decision(
+    state: &v1::State,
+    owner: &NodeName,
+    fault: Duration,
+) -> Result<Duration, BenchError> {
+    let from_owner = |it: &&v1::Operation| {
+        it.from
+            .as_ref()
+            .is_some_and(|from| from.node_name == owner.as_str())
+    };
     let starts = state
         .history
         .iter()
         .filter(from_owner)
         .filter_map(|it| Some(Duration::from_millis(it.steps.first()?.started_ms)));
-    let starts: Vec<_> = starts.filter(|start| *start + Duration::from_millis(1) >= fault).collect();
-    let (moves, addresses, counted) =
-        (starts.len(), state.floating_ips.len(), state.automatic_failovers_ms.len());
+    let starts: Vec<_> = starts
+        .filter(|start| *start + Duration::from_millis(1) >= fault)
+        .collect();
+    let (moves, addresses, counted) = (
+        starts.len(),
+        state.floating_ips.len(),
+        state.automatic_failovers_ms.len(),
+    );
     if moves != addresses || counted != 1 {
         let why = format!(
             "the history has {moves} moves of {addresses} addresses, and the breaker counts {counted} failovers"
@@ -128,15 +165,23 @@ fn last_decision(state: &v1::State, owner: &NodeName, fault: Duration) -> Result
 /// Moves every address to the owner of the first, and returns that node.
 pub(super) async fn gather(rig: &mut Rig) -> Result<NodeName, BenchError> {
     let (state, owner) = (rig.settle().await?, rig.owner().await?);
-    let elsewhere = state
-        .floating_ips
-        .iter()
-        .filter(|ip| ip.owner.as_ref().is_some_and(|it| it.node_name != owner.as_str()));
-    try_join_all(elsewhere.map(|ip| rig.move_ip(twinsite_model::MoveKind::Switchover, &ip.name, &owner)))
-        .await?;
-    let (client, at) = (rig.cluster.layout().client(0), rig.cluster.layout().floating);
+    let elsewhere = state.floating_ips.iter().filter(|ip| {
+        ip.owner
+            .as_ref()
+            .is_some_and(|it| it.node_name != owner.as_str())
+    });
+    try_join_all(
+        elsewhere.map(|ip| rig.move_ip(twinsite_model::MoveKind::Switchover, &ip.name, &owner)),
+    )
+    .await?;
+    let (client, at) = (
+        rig.cluster.layout().client(0),
+        rig.cluster.layout().floating,
+    );
     wait_until("the owner", PAUSE_MIN, async || {
-        http::get_once(client, at, IDENTITY_PATH, REQUEST_TIMEOUT).await.is_ok()
+        http::get_once(client, at, IDENTITY_PATH, REQUEST_TIMEOUT)
+            .await
+            .is_ok()
     })
     .await?;
     Ok(owner)

@@ -41,8 +41,10 @@ impl SoakFault {
     pub(super) async fn inject(self, rig: &mut Rig, number: usize) -> Result<(), BenchError> {
         let layout = rig.cluster.layout().clone();
         let round = number / Self::ALL.len();
-        let at_site: Vec<_> =
-            layout.nodes_at(&layout.sites[round % 2]).map(|node| node.name.clone()).collect();
+        let at_site: Vec<_> = layout
+            .nodes_at(&layout.sites[round % 2])
+            .map(|node| node.name.clone())
+            .collect();
         let (survivor, victim) = (&at_site[0], &at_site[1]);
         let instance = &layout.instances[round % layout.instances.len()].name;
         match self {
@@ -61,7 +63,12 @@ impl SoakFault {
             Self::LeaderFrozen => {
                 // The guardian would kill a frozen owner.
                 make_owner(rig, victim).await?;
-                let leader = rig.api.state().await?.health.and_then(|health| health.leader);
+                let leader = rig
+                    .api
+                    .state()
+                    .await?
+                    .health
+                    .and_then(|health| health.leader);
                 for node in layout.nodes.iter().filter(|node| Some(node.id.0) == leader) {
                     rig.cluster.freeze(&ProcessName::Node(node.name.clone()))?;
                 }
@@ -71,11 +78,18 @@ impl SoakFault {
                     rig.cluster.set_link(
                         &layout.sites[from],
                         &layout.sites[to],
-                        LinkShape { cut: true, ..LinkShape::default() },
+                        LinkShape {
+                            cut: true,
+                            ..LinkShape::default()
+                        },
                     )?;
                 }
             }
-            Self::UpstreamKilled => rig.cluster.kill(&ProcessName::Instance(instance.clone())).await?,
+            Self::UpstreamKilled => {
+                rig.cluster
+                    .kill(&ProcessName::Instance(instance.clone()))
+                    .await?
+            }
             Self::UpstreamErrors => rig.cluster.set_answers(instance, ResponseMode::Errors)?,
             Self::RedisKilled => rig.cluster.kill(&ProcessName::Redis).await?,
             Self::RedisFlushed => rig.cluster.flush_redis().await?,
@@ -89,12 +103,20 @@ pub(super) async fn make_owner(rig: &Rig, node: &NodeName) -> Result<(), BenchEr
     if rig.owner().await? == *node {
         return Ok(());
     }
-    rig.move_ip(MoveKind::Switchover, rig.cluster.layout().floating_ip.as_str(), node).await
+    rig.move_ip(
+        MoveKind::Switchover,
+        rig.cluster.layout().floating_ip.as_str(),
+        node,
+    )
+    .await
 }
 
 /// Replaces five unreachable upstreams and their route by others with new names.
 pub(super) async fn replace_names(rig: &mut Rig, number: usize) -> Result<(), BenchError> {
-    let (mut new, host) = (rig.cluster.layout().spec(), rig.cluster.layout().instances[0].address.ip());
+    let (mut new, host) = (
+        rig.cluster.layout().spec(),
+        rig.cluster.layout().instances[0].address.ip(),
+    );
     let upstream = |n| {
         Some(UpstreamSpec::new(
             format!("gone-{number}-{n}").parse().ok()?,

@@ -21,9 +21,21 @@ impl SimulationRun {
         spec.floating_ips.truncate(1);
         spec.profile = profile;
         let mut cluster = Self::begin_with(run, |plan| {
-            *plan = Plan { spec: Arc::new(spec), ..plan.clone() }.without_random_failures();
-            (plan.managed, plan.rooms.redis, plan.drift_ppm, plan.snapshot_after) = (None, false, 0, 1_000);
-            (plan.network_conditions.delay_min, plan.network_conditions.delay_max) = (5 * MS, 6 * MS);
+            *plan = Plan {
+                spec: Arc::new(spec),
+                ..plan.clone()
+            }
+            .without_random_failures();
+            (
+                plan.managed,
+                plan.rooms.redis,
+                plan.drift_ppm,
+                plan.snapshot_after,
+            ) = (None, false, 0, 1_000);
+            (
+                plan.network_conditions.delay_min,
+                plan.network_conditions.delay_max,
+            ) = (5 * MS, 6 * MS);
             // A measurement opens its own rooms.
             (plan.rooms.visit_every, plan.rooms.keep_interval) =
                 (Duration::from_hours(24 * 365), Duration::from_secs(5));
@@ -35,9 +47,18 @@ impl SimulationRun {
 
     /// Lets time pass. Fails if two nodes answer for the address, or a task of a node ends.
     pub(super) fn pass(&mut self, time: TrueTime) -> Result<(), String> {
-        let Self { executor, addresses, nodes, trace, oracle, files, .. } = self;
-        executor
-            .run_until(Executor::now() + time, |_| addresses.check(nodes, Executor::now(), trace, oracle));
+        let Self {
+            executor,
+            addresses,
+            nodes,
+            trace,
+            oracle,
+            files,
+            ..
+        } = self;
+        executor.run_until(Executor::now() + time, |_| {
+            addresses.check(nodes, Executor::now(), trace, oracle)
+        });
         files.take_written();
         oracle
             .violation()
@@ -48,13 +69,18 @@ impl SimulationRun {
 
     /// Returns the node that answers for the floating IP.
     pub(super) fn answering(&self) -> Option<NodeId> {
-        self.addresses.answers(&self.plan.spec.floating_ips[0].name).map(|(node, _)| node)
+        self.addresses
+            .answers(&self.plan.spec.floating_ips[0].name)
+            .map(|(node, _)| node)
     }
 
     /// Kills the process of that node, and returns the node.
     pub(super) fn kill_owner(&mut self) -> Option<NodeId> {
         let owner = self.answering()?;
-        self.nodes.iter_mut().find(|node| node.id == owner)?.kill(Duration::from_millis(1));
+        self.nodes
+            .iter_mut()
+            .find(|node| node.id == owner)?
+            .kill(Duration::from_millis(1));
         Some(owner)
     }
 }

@@ -22,16 +22,25 @@ pub struct EdgeTimes {
 
 /// Starts five voters and `edges` edge nodes, and kills the owner. Before the kill, the cluster is idle for `idle`, and `observe`
 /// is called at the start and the end of that time.
-pub fn simulate_edges(edges: u16, idle: Duration, mut observe: impl FnMut()) -> Result<EdgeTimes, String> {
+pub fn simulate_edges(
+    edges: u16,
+    idle: Duration,
+    mut observe: impl FnMut(),
+) -> Result<EdgeTimes, String> {
     let mut spec = super::plan::base();
     let (first, voters) = (spec.nodes[0].clone(), spec.nodes.len() as u64);
     spec.nodes.extend((1..=edges).map(|number| {
-        let mut node =
-            NodeSpec { id: NodeId(voters + u64::from(number)), kind: NodeKind::Edge, ..first.clone() };
+        let mut node = NodeSpec {
+            id: NodeId(voters + u64::from(number)),
+            kind: NodeKind::Edge,
+            ..first.clone()
+        };
         node.name = format!("edge-{number}").parse().expect("the name is valid");
         node.peer.set_port(10_000 + number);
         node.api.set_port(20_000 + number);
-        node.http.iter_mut().for_each(|address| address.set_port(30_000 + number));
+        node.http
+            .iter_mut()
+            .for_each(|address| address.set_port(30_000 + number));
         node
     }));
     let run = Run::of(1);
@@ -51,7 +60,9 @@ pub fn simulate_edges(edges: u16, idle: Duration, mut observe: impl FnMut()) -> 
         observe();
         cluster.pass(idle.as_secs() * 1_000 * MS)?;
         observe();
-        let killed = cluster.kill_owner().ok_or("the idle cluster lost its owner")?;
+        let killed = cluster
+            .kill_owner()
+            .ok_or("the idle cluster lost its owner")?;
         let takeover = wait(&mut cluster, "the takeover", |cluster| {
             cluster.answering().is_some_and(|node| node != killed)
         })?;
@@ -82,7 +93,10 @@ mod tests {
     #[test]
     fn edge_nodes_join_and_do_not_delay_a_takeover() {
         let times = simulate_edges(10, Duration::from_secs(1), || ()).unwrap();
-        assert!(times.start < Duration::from_secs(5), "one round adds all edge nodes: {times:?}");
+        assert!(
+            times.start < Duration::from_secs(5),
+            "one round adds all edge nodes: {times:?}"
+        );
         assert!(times.takeover < Duration::from_secs(1), "{times:?}");
     }
 }

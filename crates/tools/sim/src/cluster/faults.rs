@@ -64,16 +64,27 @@ impl SimulationRun {
                 self.undo_later(node, FaultRepair::Thaw, 3_000 * MS);
             }
             ClusterFault::Suspend | ClusterFault::GuestPause => {
-                Executor::pause_machine(self.nodes[node].machine, which == ClusterFault::GuestPause);
+                Executor::pause_machine(
+                    self.nodes[node].machine,
+                    which == ClusterFault::GuestPause,
+                );
                 self.undo_later(node, FaultRepair::GoOn, 3_000 * MS);
             }
             ClusterFault::Drift => {
                 let rate = self.plan.rate(&mut self.random);
-                Executor::change_clock(self.nodes[node].machine, |clock, now| clock.set_rate(now, rate));
+                Executor::change_clock(self.nodes[node].machine, |clock, now| {
+                    clock.set_rate(now, rate)
+                });
             }
             ClusterFault::WallClock => {
-                let error = if self.random.bool() { 0 } else { self.random.i64(-3_600_000..=3_600_000) };
-                Executor::change_clock(self.nodes[node].machine, |clock, _| clock.set_wall_error(error));
+                let error = if self.random.bool() {
+                    0
+                } else {
+                    self.random.i64(-3_600_000..=3_600_000)
+                };
+                Executor::change_clock(self.nodes[node].machine, |clock, _| {
+                    clock.set_wall_error(error)
+                });
             }
             ClusterFault::OneWayCut => {
                 let other = self.nodes[self.random.usize(..self.nodes.len())].id;
@@ -83,7 +94,11 @@ impl SimulationRun {
             ClusterFault::Isolation => self.split(&[id], None),
             ClusterFault::SiteIsolation => {
                 let site = self.some_site();
-                let part: Vec<_> = self.nodes_of(&site).into_iter().map(|node| self.nodes[node].id).collect();
+                let part: Vec<_> = self
+                    .nodes_of(&site)
+                    .into_iter()
+                    .map(|node| self.nodes[node].id)
+                    .collect();
                 self.split(&part, None);
             }
             ClusterFault::Split | ClusterFault::Bridge => {
@@ -93,13 +108,17 @@ impl SimulationRun {
             }
             ClusterFault::Ring => self.ring(),
             ClusterFault::SlowDisk => {
-                self.nodes[node].disk.set_health(|health| health.sync_max = SLOW_SYNC);
+                self.nodes[node]
+                    .disk
+                    .set_health(|health| health.sync_max = SLOW_SYNC);
                 self.undo_later(node, FaultRepair::FastDisk, 4_000 * MS);
             }
             // An operator is recovering that disk.
             ClusterFault::FullDisk if self.disaster.recovering == Some(node) => {}
             ClusterFault::FullDisk => {
-                self.nodes[node].disk.set_health(|health| health.is_full = true);
+                self.nodes[node]
+                    .disk
+                    .set_health(|health| health.is_full = true);
                 self.undo_later(node, FaultRepair::FastDisk, 2_000 * MS);
             }
             ClusterFault::LostDisk => self.lose_disk(node),
@@ -134,7 +153,10 @@ impl SimulationRun {
     /// Returns the indexes of a site's machines. A node keeps its index when it rejoins.
     fn nodes_of(&self, site: &SiteSpec) -> Vec<usize> {
         let nodes = self.plan.spec.nodes.iter().enumerate();
-        nodes.filter(|(_, node)| node.site == site.name).map(|(place, _)| place).collect()
+        nodes
+            .filter(|(_, node)| node.site == site.name)
+            .map(|(place, _)| place)
+            .collect()
     }
 
     /// Counts the loss of a leader or owner during a move.
@@ -142,13 +164,18 @@ impl SimulationRun {
         if !self.is_moving(node) {
             return;
         }
-        let Some(raft) = self.nodes[node].raft() else { return };
+        let Some(raft) = self.nodes[node].raft() else {
+            return;
+        };
         let id = self.nodes[node].id;
         if raft.status().borrow().is_leader {
             self.count("leaders lost in the middle of a move", 1);
         }
         let state = raft.state();
-        if state.floating_ips.values().any(|entry| entry.owner.as_ref().is_some_and(|owner| owner.node == id))
+        if state
+            .floating_ips
+            .values()
+            .any(|entry| entry.owner.as_ref().is_some_and(|owner| owner.node == id))
         {
             self.count("owners lost in the middle of a move", 1);
         }
@@ -212,14 +239,25 @@ impl SimulationRun {
         self.ids += 1;
         let new = NodeId(self.ids);
         let disk = SimDisk::new(1_000 + self.ids, self.plan.disk);
-        let known = self.plan.spec.nodes.iter().map(|node| node.id).chain([new]).collect();
+        let known = self
+            .plan
+            .spec
+            .nodes
+            .iter()
+            .map(|node| node.id)
+            .chain([new])
+            .collect();
         // A new machine gets the newest binary, because an older one may not read what was committed meanwhile.
         self.nodes[node] = Node::new(new, self.nodes[node].machine, disk, &self.net, known);
         self.sight.take(old);
         if let Some(redis) = &self.meetings.redis {
             redis.rename(old, new);
         }
-        self.sight.put(new, self.plan.spec.nodes[node].site.clone(), self.nodes[node].kernel.clone());
+        self.sight.put(
+            new,
+            self.plan.spec.nodes[node].site.clone(),
+            self.nodes[node].kernel.clone(),
+        );
         if let Some(managed) = &mut self.managed {
             managed.replace(node, new);
             self.undo_later(node, FaultRepair::StartRedis, RESTART_MAX);
@@ -242,22 +280,36 @@ impl SimulationRun {
         let site = self.some_site();
         let everywhere = self.random.bool();
         let nodes = self.nodes_of(&site).into_iter();
-        let nodes: Vec<_> = if everywhere { (0..self.nodes.len()).collect() } else { nodes.collect() };
-        self.provider.set_away_from(nodes.into_iter().map(|node| self.nodes[node].id).collect());
+        let nodes: Vec<_> = if everywhere {
+            (0..self.nodes.len()).collect()
+        } else {
+            nodes.collect()
+        };
+        self.provider
+            .set_away_from(nodes.into_iter().map(|node| self.nodes[node].id).collect());
         self.undo_later(0, FaultRepair::ReachProvider, 3_000 * MS);
     }
 
     pub(super) fn moved_by_hand(&mut self, to: NodeId) {
         self.count("addresses moved at the console", 1);
-        let to = if self.random.u32(..4) == 0 { None } else { Some(to) };
+        let to = if self.random.u32(..4) == 0 {
+            None
+        } else {
+            Some(to)
+        };
         self.provider.moved_by_hand(to);
     }
 
     fn upstreams(&mut self) {
         let site = self.some_site().name;
         let (all, well) = (self.random.bool(), self.random.u32(..3) == 0);
-        let upstreams: Vec<_> =
-            self.plan.spec.upstreams.iter().filter(|upstream| upstream.site == site).collect();
+        let upstreams: Vec<_> = self
+            .plan
+            .spec
+            .upstreams
+            .iter()
+            .filter(|upstream| upstream.site == site)
+            .collect();
         let chosen = self.random.usize(..upstreams.len().max(1));
         let chosen: Vec<_> = upstreams
             .into_iter()
@@ -303,12 +355,19 @@ impl SimulationRun {
             overrides: Vec::new(),
             closes: false,
         };
-        drop(spawn(process, async move { drop(operate(&controller, OperatorAction::Move(request)).await) }));
-        spec.site(site).map(|site| self.nodes_of(site)).unwrap_or_default()
+        drop(spawn(process, async move {
+            drop(operate(&controller, OperatorAction::Move(request)).await)
+        }));
+        spec.site(site)
+            .map(|site| self.nodes_of(site))
+            .unwrap_or_default()
     }
 
     fn touch_file(&mut self) {
-        let (place, what) = (self.random.usize(..self.files.count()), self.random.u32(..4));
+        let (place, what) = (
+            self.random.usize(..self.files.count()),
+            self.random.u32(..4),
+        );
         let touched = self.files.touch(place, |there| match what {
             0 => there.address = None,
             1 => there.address = Some(IpAddr::from([10, 9, 9, 9])),
@@ -319,7 +378,9 @@ impl SimulationRun {
     }
 
     fn inject_redis_fault(&mut self, which: ClusterFault) {
-        let Some(redis) = self.meetings.redis.clone() else { return };
+        let Some(redis) = self.meetings.redis.clone() else {
+            return;
+        };
         let long = self.random.u64(10 * MS..=3_000 * MS);
         match which {
             ClusterFault::RedisEmptied => redis.lose_everything(long / 2),
@@ -329,7 +390,11 @@ impl SimulationRun {
             }
             ClusterFault::RedisHangs => redis.hang(long),
             _ => {
-                let whys = [StoreDownReason::ReadOnly, StoreDownReason::Refusing, StoreDownReason::Loading];
+                let whys = [
+                    StoreDownReason::ReadOnly,
+                    StoreDownReason::Refusing,
+                    StoreDownReason::Loading,
+                ];
                 redis.refuse_writes(long, whys[self.random.usize(..whys.len())]);
             }
         }
@@ -371,7 +436,10 @@ impl SimulationRun {
             self.nodes[node].kernel.excuse(timing.lease);
             if let Some(managed) = &mut self.managed {
                 managed.excuse(node, timing.permit());
-                managed.kept.clock_pauses.push((Executor::now(), nanos(missed)));
+                managed
+                    .kept
+                    .clock_pauses
+                    .push((Executor::now(), nanos(missed)));
             }
         }
     }
@@ -383,7 +451,11 @@ impl SimulationRun {
     pub(super) fn undo_later(&mut self, node: usize, undo: FaultRepair, max_delay: TrueTime) {
         self.numbers += 1;
         let after = self.random.u64(MS..=max_delay);
-        let at = if self.plan.lasting.is_some() { TrueTime::MAX } else { Executor::now() + after };
+        let at = if self.plan.lasting.is_some() {
+            TrueTime::MAX
+        } else {
+            Executor::now() + after
+        };
         self.later.insert((at, self.numbers), (node, undo));
     }
 
@@ -391,11 +463,15 @@ impl SimulationRun {
         let id = self.nodes[node].id;
         self.note(|| format!("{undo:?} ({id})"));
         match undo {
-            FaultRepair::Start if self.nodes[node].process.is_none() && self.disaster.allows(node) => {
+            FaultRepair::Start
+                if self.nodes[node].process.is_none() && self.disaster.allows(node) =>
+            {
                 self.start(node);
             }
             FaultRepair::StartRedis if self.disaster.allows(node) => {
-                self.managed.iter_mut().for_each(|managed| managed.start(node));
+                self.managed
+                    .iter_mut()
+                    .for_each(|managed| managed.start(node));
             }
             FaultRepair::Start | FaultRepair::StartRedis => {}
             FaultRepair::Renew => self.net.renew(id),
@@ -408,7 +484,9 @@ impl SimulationRun {
             FaultRepair::ReachProvider => self.provider.set_away_from(BTreeSet::new()),
             FaultRepair::FastDisk => {
                 let health = self.plan.disk;
-                self.nodes[node].disk.set_health(|present| *present = health);
+                self.nodes[node]
+                    .disk
+                    .set_health(|present| *present = health);
             }
         }
     }

@@ -56,12 +56,15 @@ fn simulate(
 
 impl SimulationRun {
     fn totals(&self) -> LossOutcome {
-        let of_nodes = self
-            .nodes
-            .iter()
-            .filter_map(|node| node.peek(|raft| (raft.state().moves.0, raft.status().borrow().term)));
+        let of_nodes = self.nodes.iter().filter_map(|node| {
+            node.peek(|raft| (raft.state().moves.0, raft.status().borrow().term))
+        });
         let (moves, elections) = of_nodes.max().unwrap_or_default();
-        LossOutcome { moves, interruptions: self.addresses.taken_over, elections }
+        LossOutcome {
+            moves,
+            interruptions: self.addresses.taken_over,
+            elections,
+        }
     }
 }
 
@@ -72,11 +75,19 @@ mod tests {
     #[test]
     fn a_lease_survives_the_loss_that_stalls_one_connection() {
         let with_pairs = |has_pairs| {
-            simulate(1, Profile::Region, Streams::new(40, has_pairs), Duration::from_mins(3))
-                .unwrap()
-                .interruptions
+            simulate(
+                1,
+                Profile::Region,
+                Streams::new(40, has_pairs),
+                Duration::from_mins(3),
+            )
+            .unwrap()
+            .interruptions
         };
-        assert!(with_pairs(false) > 0, "one connection bears this loss, so the test shows nothing");
+        assert!(
+            with_pairs(false) > 0,
+            "one connection bears this loss, so the test shows nothing"
+        );
         assert_eq!(with_pairs(true), 0);
     }
 }

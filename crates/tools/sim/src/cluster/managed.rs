@@ -74,7 +74,12 @@ pub(super) fn specify(spec: &mut ClusterSpec) {
 }
 
 impl SimManagedRedis {
-    pub(super) fn new(plan: ManagedPlan, net: Net, permit: Duration, looks_too_early: bool) -> Self {
+    pub(super) fn new(
+        plan: ManagedPlan,
+        net: Net,
+        permit: Duration,
+        looks_too_early: bool,
+    ) -> Self {
         Self {
             peers: NetHandle::new(net.clone(), NodeId(0), BTreeSet::new()),
             permit,
@@ -89,7 +94,8 @@ impl SimManagedRedis {
     }
 
     pub(super) fn introduce(&self, node: NodeId) {
-        self.peers.set_nodes(self.peers.all_nodes().into_iter().chain([node]).collect());
+        self.peers
+            .set_nodes(self.peers.all_nodes().into_iter().chain([node]).collect());
     }
 
     /// Adds the host of the next node.
@@ -101,7 +107,14 @@ impl SimManagedRedis {
             self.servers.add(at, node, machine);
         }
         let line = watch::Sender::default();
-        let host = Host { node, machine, server, endpoint: None, line, excused: 0 };
+        let host = Host {
+            node,
+            machine,
+            server,
+            endpoint: None,
+            line,
+            excused: 0,
+        };
         self.hosts.push(serves.then_some(host));
         self.start(self.hosts.len() - 1);
     }
@@ -109,25 +122,41 @@ impl SimManagedRedis {
     /// Returns the Redis resources that the node on this host uses.
     pub(super) fn on_host(&self, place: usize) -> Option<HostRedis> {
         let host = self.hosts[place].as_ref()?;
-        Some(HostRedis { servers: self.servers.clone(), line: host.line.clone() })
+        Some(HostRedis {
+            servers: self.servers.clone(),
+            line: host.line.clone(),
+        })
     }
 
     /// Starts the host's server and endpoint, unless they are running.
     pub(super) fn start(&mut self, place: usize) {
-        let Some(host) = &mut self.hosts[place] else { return };
+        let Some(host) = &mut self.hosts[place] else {
+            return;
+        };
         if let Some(at) = host.server {
             self.servers.start(at);
         }
-        let (servers, line, story) = (self.servers.clone(), host.line.subscribe(), Arc::clone(&self.story));
+        let (servers, line, story) = (
+            self.servers.clone(),
+            host.line.subscribe(),
+            Arc::clone(&self.story),
+        );
         // The first endpoint expects longer permits than it gets, so it asks the other nodes all the time.
-        let permit = if place == 0 { 2 * self.permit } else { self.permit };
+        let permit = if place == 0 {
+            2 * self.permit
+        } else {
+            self.permit
+        };
         let how = (self.plan.write_every, permit, self.looks_too_early);
         let peers = self.peers.for_node(host.node);
-        host.endpoint.get_or_insert_with(|| Endpoint::start(host.machine, peers, servers, line, story, how));
+        host.endpoint
+            .get_or_insert_with(|| Endpoint::start(host.machine, peers, servers, line, story, how));
     }
 
     pub(super) fn end_endpoint(&mut self, place: usize) {
-        let endpoint = self.hosts[place].as_mut().and_then(|host| host.endpoint.take());
+        let endpoint = self.hosts[place]
+            .as_mut()
+            .and_then(|host| host.endpoint.take());
         endpoint.into_iter().for_each(Executor::kill);
     }
 
@@ -144,7 +173,9 @@ impl SimManagedRedis {
     pub(super) fn replace(&mut self, place: usize, node: NodeId) {
         self.power_off(place);
         self.introduce(node);
-        let Some(host) = &mut self.hosts[place] else { return };
+        let Some(host) = &mut self.hosts[place] else {
+            return;
+        };
         host.node = node;
         if let Some(at) = host.server {
             self.servers.add(at, node, host.machine);
@@ -159,12 +190,19 @@ impl SimManagedRedis {
     }
 
     pub(super) fn freeze(&self, place: usize, which: ManagedRedisFault, frozen: bool) {
-        let Some(host) = &self.hosts[place] else { return };
+        let Some(host) = &self.hosts[place] else {
+            return;
+        };
         match which {
             ManagedRedisFault::ServerHangs => {
-                host.server.into_iter().for_each(|at| self.servers.freeze(at, frozen));
+                host.server
+                    .into_iter()
+                    .for_each(|at| self.servers.freeze(at, frozen));
             }
-            _ => host.endpoint.into_iter().for_each(|endpoint| Executor::freeze(endpoint, frozen)),
+            _ => host
+                .endpoint
+                .into_iter()
+                .for_each(|endpoint| Executor::freeze(endpoint, frozen)),
         }
     }
 
@@ -197,10 +235,15 @@ impl SimManagedRedis {
         oracle: &mut Oracle,
     ) {
         let story = std::mem::take(&mut *self.story.lock());
-        let EndpointEvents { acknowledged, late, sent_after_stop } = story;
+        let EndpointEvents {
+            acknowledged,
+            late,
+            sent_after_stop,
+        } = story;
         for (node, token) in sent_after_stop {
-            let detail =
-                format!("the endpoint of {node} sends a write under {token} after its confirmed stop");
+            let detail = format!(
+                "the endpoint of {node} sends a write under {token} after its confirmed stop"
+            );
             oracle.report(Rule::OnePrimary, now, detail);
         }
         self.late += late;
@@ -212,25 +255,47 @@ impl SimManagedRedis {
         }
         for node in nodes {
             if let Some(state) = node.peek(Raft::state) {
-                self.kept.check(&state, &self.servers, drift_ppm, now, oracle);
+                self.kept
+                    .check(&state, &self.servers, drift_ppm, now, oracle);
             }
         }
     }
 
     /// Describes the first unmet expectation for these healthy nodes: a primary, its replica, and successful
     /// writes at every endpoint.
-    pub(super) fn convergence_problem(&self, state: &State, kept: &BTreeSet<NodeId>) -> Option<String> {
-        let hosts = || self.hosts.iter().flatten().filter(|host| kept.contains(&host.node));
+    pub(super) fn convergence_problem(
+        &self,
+        state: &State,
+        kept: &BTreeSet<NodeId>,
+    ) -> Option<String> {
+        let hosts = || {
+            self.hosts
+                .iter()
+                .flatten()
+                .filter(|host| kept.contains(&host.node))
+        };
         let servers = hosts().filter(|host| host.server.is_some()).count();
         if servers == 0 {
             return None; // no server survives
         }
         let Some(primary) = state.redis.usable() else {
-            return Some(format!("there is no primary Redis: {:?}", state.redis.switch));
+            return Some(format!(
+                "there is no primary Redis: {:?}",
+                state.redis.switch
+            ));
         };
-        let mode = if servers > 1 { RedisMode::Paired } else { RedisMode::Solo };
+        let mode = if servers > 1 {
+            RedisMode::Paired
+        } else {
+            RedisMode::Solo
+        };
         // The server of a removed node may still be replicating.
-        let all = self.hosts.iter().flatten().filter(|host| host.server.is_some()).count();
+        let all = self
+            .hosts
+            .iter()
+            .flatten()
+            .filter(|host| host.server.is_some())
+            .count();
         if primary.mode != mode && all == servers {
             return Some(format!(
                 "{servers} Redis servers are healthy, but the primary is {}",
@@ -239,6 +304,9 @@ impl SimManagedRedis {
         }
         let waits = |host: &&Host| self.kept.answered_under(host.node) != Some(primary.token);
         let waiting = hosts().find(waits)?;
-        Some(format!("no write was made under {} at the endpoint of {}", primary.token, waiting.node))
+        Some(format!(
+            "no write was made under {} at the endpoint of {}",
+            primary.token, waiting.node
+        ))
     }
 }

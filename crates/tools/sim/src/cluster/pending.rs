@@ -30,7 +30,11 @@ pub(super) enum RequestOutcome {
     Late,
     Unknown,
     Refused,
-    Read { node: NodeId, floor: (Generation, Revision), revision: (Generation, Revision) },
+    Read {
+        node: NodeId,
+        floor: (Generation, Revision),
+        revision: (Generation, Revision),
+    },
     NotRead,
     Granted(&'static str, u64),
     WishRefused,

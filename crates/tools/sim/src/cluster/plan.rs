@@ -134,18 +134,38 @@ impl Plan {
         fault_kinds.retain(|injected_fault| rooms.redis || !injected_fault.is_of_redis());
         let delay_min = random.u64(20_000..=MS);
         let far = random.u32(..4) == 0;
-        let drift_ppm = if random.u32(..3) == 0 { 99_000 } else { random.i32(0..=1_000) };
+        let drift_ppm = if random.u32(..3) == 0 {
+            99_000
+        } else {
+            random.i32(0..=1_000)
+        };
         let mut spec = spec(random, drift_ppm, rooms.redis);
         let routed = spec.nodes.iter().any(|node| node.provider_server.is_some());
         let (delay_min, delay_more) = if apart.u32(..5) == 0 {
             spec.profile = Profile::Wan;
             // A leader with a fast clock waits less long for a response.
-            let delay_max = WIDE_DELAY_MAX * 1_000_000 / (1_000_000 + u64::from(drift_ppm.unsigned_abs()));
-            (apart.u64(MS..=WIDE_DELAY_MAX).min(delay_max), apart.u64(..=WIDE_MORE_MAX))
+            let delay_max =
+                WIDE_DELAY_MAX * 1_000_000 / (1_000_000 + u64::from(drift_ppm.unsigned_abs()));
+            (
+                apart.u64(MS..=WIDE_DELAY_MAX).min(delay_max),
+                apart.u64(..=WIDE_MORE_MAX),
+            )
         } else {
-            (delay_min, if far { random.u64(MS..=40 * MS) } else { random.u64(..=3 * MS) })
+            (
+                delay_min,
+                if far {
+                    random.u64(MS..=40 * MS)
+                } else {
+                    random.u64(..=3 * MS)
+                },
+            )
         };
-        if let Some(call) = spec.timing.provider_call.as_mut().filter(|_| spec.profile == Profile::Wan) {
+        if let Some(call) = spec
+            .timing
+            .provider_call
+            .as_mut()
+            .filter(|_| spec.profile == Profile::Wan)
+        {
             // The time of a call includes its confirmation by a quorum, which takes a follower up to three round trips.
             call.0 += Duration::from_nanos(6 * delay_min);
         }
@@ -156,11 +176,20 @@ impl Plan {
         });
         if managed.is_some() {
             specify(&mut spec);
-            let several = ManagedRedisFault::ALL.into_iter().filter(|_| fault_random.bool());
+            let several = ManagedRedisFault::ALL
+                .into_iter()
+                .filter(|_| fault_random.bool());
             fault_kinds.extend(several.map(ClusterFault::Managed));
         }
-        let drills = if apart.u32(..3) == 0 { apart.u32(1..=6) } else { 0 };
-        let lasting: Vec<_> = ALL.into_iter().filter(|injected_fault| injected_fault.may_last()).collect();
+        let drills = if apart.u32(..3) == 0 {
+            apart.u32(1..=6)
+        } else {
+            0
+        };
+        let lasting: Vec<_> = ALL
+            .into_iter()
+            .filter(|injected_fault| injected_fault.may_last())
+            .collect();
         let lasting = (apart.u32(..6) == 0).then(|| lasting[apart.usize(..lasting.len())]);
         let mut plan = Self {
             spec: Arc::new(spec),
@@ -182,7 +211,11 @@ impl Plan {
                 guesses: false,
             },
             pace: KernelLatency {
-                rule_max: Duration::from_micros(if random.bool() { 500 } else { random.u64(500..=60_000) }),
+                rule_max: Duration::from_micros(if random.bool() {
+                    500
+                } else {
+                    random.u64(500..=60_000)
+                }),
                 goodbye_max: Duration::from_millis(random.u64(1..=400)),
             },
             host_probes: HostProbes::None,
@@ -207,16 +240,30 @@ impl Plan {
         };
         PartialFailure::add_to(&mut plan, &mut apart);
         RedisImpairment::add_to(&mut plan, &mut fault_random);
-        if plan.lasting.is_some() { plan.without_random_failures() } else { plan }
+        if plan.lasting.is_some() {
+            plan.without_random_failures()
+        } else {
+            plan
+        }
     }
 
     /// Disables all random failures, so that the effect of a single fault is visible.
     pub(super) fn without_random_failures(mut self) -> Self {
         let heartbeat = nanos(self.spec.timing().heartbeat);
-        let NetworkConditions { delay_min, delay_max, .. } = self.network_conditions;
+        let NetworkConditions {
+            delay_min,
+            delay_max,
+            ..
+        } = self.network_conditions;
         let delay_max = delay_max.min(heartbeat / 3).max(delay_min);
-        self.network_conditions = NetworkConditions { delay_min, delay_max, lost: 0, doubled: 0 };
-        (self.behaviour, self.operator_requests, self.format) = (ProviderBehaviour::CALM, 0, Format::NEWEST);
+        self.network_conditions = NetworkConditions {
+            delay_min,
+            delay_max,
+            lost: 0,
+            doubled: 0,
+        };
+        (self.behaviour, self.operator_requests, self.format) =
+            (ProviderBehaviour::CALM, 0, Format::NEWEST);
         self.older_reporters = 0;
         self
     }
@@ -225,14 +272,22 @@ impl Plan {
     pub(super) fn place_in_one_region(&mut self, random: &mut fastrand::Rng) {
         self.changes_profile = self.lasting.is_none() && random.u32(..3) == 0;
         let spec = Arc::make_mut(&mut self.spec);
-        spec.profile = if self.changes_profile { Profile::Wan } else { Profile::Region };
+        spec.profile = if self.changes_profile {
+            Profile::Wan
+        } else {
+            Profile::Region
+        };
         let delay_min = random.u64(MS..=10 * MS);
         if let Some(call) = &mut spec.timing.provider_call {
             call.0 += Duration::from_nanos(6 * delay_min);
         }
-        let jitter = (self.network_conditions.delay_max - self.network_conditions.delay_min).min(15 * MS);
-        self.network_conditions =
-            NetworkConditions { delay_min, delay_max: delay_min + jitter, ..self.network_conditions };
+        let jitter =
+            (self.network_conditions.delay_max - self.network_conditions.delay_min).min(15 * MS);
+        self.network_conditions = NetworkConditions {
+            delay_min,
+            delay_max: delay_min + jitter,
+            ..self.network_conditions
+        };
         self.format = Format::NEWEST;
         if self.changes_profile {
             self.operator_requests = self.operator_requests.max(3);
@@ -243,9 +298,16 @@ impl Plan {
     pub(super) fn add_probe_target(&mut self) {
         let kills_target = |fault: &ClusterFault| {
             use PartialFailure::{All, Two};
-            matches!(fault, ClusterFault::Partial(All(Obstacle::TargetDead) | Two(_, Obstacle::TargetDead)))
+            matches!(
+                fault,
+                ClusterFault::Partial(All(Obstacle::TargetDead) | Two(_, Obstacle::TargetDead))
+            )
         };
-        let faults = if self.lasting.is_some() { self.lasting.as_slice() } else { &self.fault_kinds };
+        let faults = if self.lasting.is_some() {
+            self.lasting.as_slice()
+        } else {
+            &self.fault_kinds
+        };
         if self.format == Format::NEWEST
             && (self.host_probes == HostProbes::OnlyTarget || faults.iter().any(kills_target))
         {
@@ -265,14 +327,21 @@ impl Plan {
             RedisImpairment::add_bad_copies_to(&mut plan, &mut apart);
             if apart.u32(..3) == 0 {
                 plan.fault_kinds.push(ClusterFault::Withdrawal);
-                plan.lasting = plan
-                    .lasting
-                    .map(|fault| if apart.u32(..4) == 0 { ClusterFault::Withdrawal } else { fault });
+                plan.lasting = plan.lasting.map(|fault| {
+                    if apart.u32(..4) == 0 {
+                        ClusterFault::Withdrawal
+                    } else {
+                        fault
+                    }
+                });
             }
             return plan;
         };
         if let Some(failure) = PartialFailure::exposing(mistake) {
-            let plan = Self { lasting: Some(ClusterFault::Partial(failure)), ..Self::draw(random, false) };
+            let plan = Self {
+                lasting: Some(ClusterFault::Partial(failure)),
+                ..Self::draw(random, false)
+            };
             return plan.without_random_failures();
         }
         let managed = mistake.is_about_managed_redis();
@@ -304,16 +373,24 @@ impl Plan {
                 ClusterFault::SiteIsolation,
                 ClusterFault::MovedByHand,
             ];
-            (plan.lasting, plan.every, plan.behaviour.restless) = (None, Duration::from_millis(400), 6);
+            (plan.lasting, plan.every, plan.behaviour.restless) =
+                (None, Duration::from_millis(400), 6);
         }
         match mistake {
             // An answer must be in flight when its node stops, and the node must learn late of the next primary.
             SeededBug::Rule(DisabledRule::PermitFromReceipt) => {
-                plan.fault_kinds =
-                    vec![ClusterFault::Freeze, ClusterFault::Suspend, ClusterFault::SiteIsolation];
+                plan.fault_kinds = vec![
+                    ClusterFault::Freeze,
+                    ClusterFault::Suspend,
+                    ClusterFault::SiteIsolation,
+                ];
                 plan.every = Duration::from_millis(700);
-                plan.network_conditions =
-                    NetworkConditions { delay_min: 8 * MS, delay_max: 11 * MS, lost: 0, doubled: 0 };
+                plan.network_conditions = NetworkConditions {
+                    delay_min: 8 * MS,
+                    delay_max: 11 * MS,
+                    lost: 0,
+                    doubled: 0,
+                };
                 plan
             }
             // The back-off covers owners that clients do not reach, but not those that never hold the address.
@@ -327,7 +404,11 @@ impl Plan {
                     Some(HumanDuration(Duration::from_secs(2)));
                 let way_max = Duration::from_millis(200);
                 plan.every = Duration::from_millis(600);
-                plan.behaviour = ProviderBehaviour { way_max, restless: 6, ..ProviderBehaviour::CALM };
+                plan.behaviour = ProviderBehaviour {
+                    way_max,
+                    restless: 6,
+                    ..ProviderBehaviour::CALM
+                };
                 plan.fault_kinds = vec![ClusterFault::Freeze, ClusterFault::MovedByHand];
                 plan
             }
@@ -345,7 +426,10 @@ impl Plan {
 
     /// Whether a provider routes an address.
     fn is_routed(&self) -> bool {
-        self.spec.floating_ips.iter().any(|ip| ip.provider.is_routed())
+        self.spec
+            .floating_ips
+            .iter()
+            .any(|ip| ip.provider.is_routed())
     }
 
     /// Draws a clock's drift.
@@ -368,8 +452,20 @@ impl Plan {
 
     /// Describes the plan for the trace.
     pub(super) fn describe(&self) -> String {
-        let Self { spec, every, network_conditions, disk, pace, drift_ppm, rooms, managed, .. } = self;
-        let fault_kinds = self.lasting.map_or_else(|| self.fault_kinds.clone(), |only| vec![only]);
+        let Self {
+            spec,
+            every,
+            network_conditions,
+            disk,
+            pace,
+            drift_ppm,
+            rooms,
+            managed,
+            ..
+        } = self;
+        let fault_kinds = self
+            .lasting
+            .map_or_else(|| self.fault_kinds.clone(), |only| vec![only]);
         format!(
             "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm; {:?}; {} failovers; {} ports; older reporters {:05b}",
             spec.nodes.len(),
@@ -385,12 +481,21 @@ impl Plan {
 
 fn draw_provider_behaviour(random: &mut fastrand::Rng) -> ProviderBehaviour {
     let mut chance = |max| if random.bool() { 0 } else { random.u32(..=max) };
-    let (lost, refused, fail, hang, twice) = (chance(30), chance(20), chance(30), chance(20), chance(30));
+    let (lost, refused, fail, hang, twice) =
+        (chance(30), chance(20), chance(30), chance(20), chance(30));
     let restless = chance(6);
     ProviderBehaviour {
         way_max: Duration::from_millis(random.u64(1..=200)),
-        connect_max: Duration::from_millis(if random.u32(..3) == 0 { 20 } else { random.u64(20..=1_500) }),
-        task_max: Duration::from_millis(if random.bool() { 100 } else { random.u64(100..=1_500) }),
+        connect_max: Duration::from_millis(if random.u32(..3) == 0 {
+            20
+        } else {
+            random.u64(20..=1_500)
+        }),
+        task_max: Duration::from_millis(if random.bool() {
+            100
+        } else {
+            random.u64(100..=1_500)
+        }),
         lost,
         refused,
         fail,
@@ -427,13 +532,16 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
         spec.timing.provider_call = Some(HumanDuration(call));
     }
     if random.u32(..4) == 0 {
-        spec.floating_ips.iter_mut().for_each(|ip| ip.ports.truncate(1));
+        spec.floating_ips
+            .iter_mut()
+            .for_each(|ip| ip.ports.truncate(1));
     }
     if drift_ppm > 1_000 {
         spec.timing.drift_ppm = Some(100_000);
     }
     spec.policy.failovers_max = [1, 3, 1_000][random.usize(..3)];
-    spec.policy.drain_timeout = HumanDuration(Duration::from_millis([0, 150, 1_000][random.usize(..3)]));
+    spec.policy.drain_timeout =
+        HumanDuration(Duration::from_millis([0, 150, 1_000][random.usize(..3)]));
     spec.policy.healthy_upstreams_min = random.u32(0..=2);
     if random.u32(..5) == 0 {
         for ip in &mut spec.floating_ips {
@@ -470,7 +578,12 @@ impl Plan {
             fault_kinds: Vec::new(),
             lasting: None,
             every: ms(1_000),
-            network_conditions: NetworkConditions { delay_min: MS, delay_max: 2 * MS, lost: 0, doubled: 0 },
+            network_conditions: NetworkConditions {
+                delay_min: MS,
+                delay_max: 2 * MS,
+                lost: 0,
+                doubled: 0,
+            },
             disk: DiskBehaviour {
                 sync_min: ms(1),
                 sync_max: ms(2),
@@ -479,7 +592,10 @@ impl Plan {
                 loses_votes: false,
                 guesses: false,
             },
-            pace: KernelLatency { rule_max: ms(1), goodbye_max: ms(10) },
+            pace: KernelLatency {
+                rule_max: ms(1),
+                goodbye_max: ms(10),
+            },
             host_probes: HostProbes::None,
             older_reporters: 0,
             drift_ppm: 0,
@@ -506,7 +622,13 @@ impl Plan {
     pub(super) fn with_managed_redis(mut self) -> Self {
         specify(Arc::make_mut(&mut self.spec));
         let ms = Duration::from_millis;
-        Self { managed: Some(ManagedPlan { lag_max: ms(800), write_every: ms(60) }), ..self }
+        Self {
+            managed: Some(ManagedPlan {
+                lag_max: ms(800),
+                write_every: ms(60),
+            }),
+            ..self
+        }
     }
 }
 
@@ -534,8 +656,12 @@ impl RedisImpairment {
         if plan.managed.is_none() {
             return;
         }
-        plan.fault_kinds
-            .extend(Self::OF_SERVICE.into_iter().filter(|_| random.u32(..3) == 0).map(Self::fault));
+        plan.fault_kinds.extend(
+            Self::OF_SERVICE
+                .into_iter()
+                .filter(|_| random.u32(..3) == 0)
+                .map(Self::fault),
+        );
         if plan.lasting.is_some() && random.bool() {
             Self::OF_SERVICE[random.usize(..Self::OF_SERVICE.len())].make_lasting(plan);
         }
@@ -560,17 +686,24 @@ impl RedisImpairment {
 impl PartialFailure {
     /// Adds partial failures to a plan. `random` is their own generator, so that the other draws of a seed stay.
     pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
-        plan.host_probes =
-            [HostProbes::None, HostProbes::Refused, HostProbes::Answered, HostProbes::OnlyTarget]
-                [random.usize(..4)];
+        plan.host_probes = [
+            HostProbes::None,
+            HostProbes::Refused,
+            HostProbes::Answered,
+            HostProbes::OnlyTarget,
+        ][random.usize(..4)];
         if random.u32(..3) == 0 {
             plan.fault_kinds.extend(
-                PARTIAL_FAILURES.into_iter().filter(|_| random.u32(..4) == 0).map(ClusterFault::Partial),
+                PARTIAL_FAILURES
+                    .into_iter()
+                    .filter(|_| random.u32(..4) == 0)
+                    .map(ClusterFault::Partial),
             );
         }
         if plan.lasting.is_none() && random.u32(..5) == 0 {
-            plan.lasting =
-                Some(ClusterFault::Partial(PARTIAL_FAILURES[random.usize(..PARTIAL_FAILURES.len())]));
+            plan.lasting = Some(ClusterFault::Partial(
+                PARTIAL_FAILURES[random.usize(..PARTIAL_FAILURES.len())],
+            ));
         }
     }
 }
@@ -587,7 +720,9 @@ mod tests {
             let mut plan = Plan::draw(&mut fastrand::Rng::with_seed(seed), true);
             plan.add_probe_target();
             assert_eq!(validate::check(&plan.spec), []);
-            let first = Command::ApplySpec { spec: plan.spec.clone() };
+            let first = Command::ApplySpec {
+                spec: plan.spec.clone(),
+            };
             assert!(
                 first.required_format() <= plan.format,
                 "of {:?}, read {:?}",
@@ -595,7 +730,11 @@ mod tests {
                 plan.format
             );
             let allowed = plan.spec.timing().drift_ppm;
-            assert!(plan.drift_ppm.unsigned_abs() <= allowed, "{} of {allowed}", plan.drift_ppm);
+            assert!(
+                plan.drift_ppm.unsigned_abs() <= allowed,
+                "{} of {allowed}",
+                plan.drift_ppm
+            );
         }
     }
 }

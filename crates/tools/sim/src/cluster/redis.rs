@@ -91,7 +91,13 @@ impl Server {
         let now = self.clock();
         let before = self.data.token;
         let created = match &call.what {
-            ScriptCommand::Place { room, proposal, replace, peers_asked, .. } => {
+            ScriptCommand::Place {
+                room,
+                proposal,
+                replace,
+                peers_asked,
+                ..
+            } => {
                 self.data.forget(now);
                 let created = RoomCreation {
                     room: *room,
@@ -110,12 +116,20 @@ impl Server {
             Answer::Stale { .. } | Answer::StaleBeat { .. } => self.note(StoreEvent::Stale),
             _ => {}
         }
-        if matches!(answer, Answer::Late | Answer::Stale { .. } | Answer::StaleBeat { .. } | Answer::Ask) {
+        if matches!(
+            answer,
+            Answer::Late | Answer::Stale { .. } | Answer::StaleBeat { .. } | Answer::Ask
+        ) {
             return answer;
         }
         let kept = self.data.token.map(|(token, _)| token);
         let created = created.filter(|_| matches!(answer, Answer::New(_)));
-        self.note(StoreEvent::Accepted { by, token: call.token, kept, created });
+        self.note(StoreEvent::Accepted {
+            by,
+            token: call.token,
+            kept,
+            created,
+        });
         let last = self.on_its_way.back().map_or(0, |(at, ..)| *at);
         let heard = last.max(Executor::now() + self.random.u64(..=self.lag_max));
         self.on_its_way.push_back((heard, call.clone(), now));
@@ -124,9 +138,17 @@ impl Server {
     }
 
     fn replicate(&mut self) {
-        while let Some((_, call, at)) = self.on_its_way.pop_front_if(|(heard, ..)| *heard <= Executor::now())
+        while let Some((_, call, at)) = self
+            .on_its_way
+            .pop_front_if(|(heard, ..)| *heard <= Executor::now())
         {
-            self.replica.apply(&Call { not_after: 0, ..call }, at);
+            self.replica.apply(
+                &Call {
+                    not_after: 0,
+                    ..call
+                },
+                at,
+            );
         }
     }
 
@@ -172,7 +194,10 @@ impl Redis {
     /// Creates an empty primary and replica. The primary runs on the first node's host.
     pub(super) fn new(net: Net, beside: [NodeId; 2], omitted: DisabledScriptRules) -> Self {
         let mut random = Executor::random();
-        let data = Data { omitted, ..Data::default() };
+        let data = Data {
+            omitted,
+            ..Data::default()
+        };
         let server = Server {
             replica: data.clone(),
             data,
@@ -187,7 +212,10 @@ impl Redis {
             noted: Vec::new(),
             random,
         };
-        Self { server: Arc::new(Mutex::new(server)), net }
+        Self {
+            server: Arc::new(Mutex::new(server)),
+            net,
+        }
     }
 
     fn server(&self) -> MutexGuard<'_, Server> {
@@ -201,12 +229,20 @@ impl Redis {
 
     /// Returns the room's pin on the primary.
     pub(super) fn place_of(&self, room: RoomKey) -> Option<RoomPin> {
-        self.server().data.pins.get(&room).map(|kept| kept.value.clone())
+        self.server()
+            .data
+            .pins
+            .get(&room)
+            .map(|kept| kept.value.clone())
     }
 
     /// Updates the node ID of a replaced machine.
     pub(super) fn rename(&self, old: NodeId, new: NodeId) {
-        self.server().beside.iter_mut().filter(|beside| **beside == old).for_each(|beside| *beside = new);
+        self.server()
+            .beside
+            .iter_mut()
+            .filter(|beside| **beside == old)
+            .for_each(|beside| *beside = new);
     }
 
     /// Restarts the server without its data.
@@ -214,7 +250,10 @@ impl Redis {
         let mut server = self.server();
         server.end(down_for);
         let omitted = server.data.omitted;
-        server.data = Data { omitted, ..Data::default() };
+        server.data = Data {
+            omitted,
+            ..Data::default()
+        };
         server.replica = server.data.clone();
         server.on_its_way.clear();
         server.note(StoreEvent::Began { newest: None });
@@ -254,7 +293,11 @@ impl Redis {
     /// Draws the delay of a message to or from the server; `None` if it is lost.
     fn draw_delay(&self, node: NodeId, there: bool) -> Option<Duration> {
         let redis = self.server().beside[0];
-        if there { self.net.draw_delay(node, redis) } else { self.net.draw_delay(redis, node) }
+        if there {
+            self.net.draw_delay(node, redis)
+        } else {
+            self.net.draw_delay(redis, node)
+        }
     }
 
     /// Opens a connection. It lasts until the server's incarnation ends or the client drops it.
@@ -277,13 +320,26 @@ impl Redis {
             server.incarnation
         };
         let (line, queue) = mpsc::unbounded_channel();
-        drop(spawn(ProcessId::WORLD, self.clone().carry(incarnation, node, queue)));
+        drop(spawn(
+            ProcessId::WORLD,
+            self.clone().carry(incarnation, node, queue),
+        ));
         Ok(line)
     }
 
     /// Delivers requests in order, as TCP does. Lost ones are retransmitted even if the client timed out long ago.
-    async fn carry(self, incarnation: u64, node: NodeId, mut queue: mpsc::UnboundedReceiver<PendingRequest>) {
-        while let Some(PendingRequest { at, request, reply_sender }) = queue.recv().await {
+    async fn carry(
+        self,
+        incarnation: u64,
+        node: NodeId,
+        mut queue: mpsc::UnboundedReceiver<PendingRequest>,
+    ) {
+        while let Some(PendingRequest {
+            at,
+            request,
+            reply_sender,
+        }) = queue.recv().await
+        {
             let (mut begun, mut again, mut times) = (at, SENT_AGAIN_AFTER, 0);
             let way = loop {
                 if let Some(way) = self.draw_delay(node, true) {
@@ -297,9 +353,14 @@ impl Redis {
                 (begun, again) = (Executor::now(), again * 2);
             };
             let arrives = begun + nanos(way);
-            SimRuntime::sleep(Duration::from_nanos(arrives.saturating_sub(Executor::now()))).await;
+            SimRuntime::sleep(Duration::from_nanos(
+                arrives.saturating_sub(Executor::now()),
+            ))
+            .await;
             let reply = self.serve(incarnation, node, &request).await;
-            let Some(way) = self.draw_delay(node, false) else { continue };
+            let Some(way) = self.draw_delay(node, false) else {
+                continue;
+            };
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let _gave_up = reply_sender.send(reply);
@@ -328,7 +389,8 @@ impl Redis {
         }
         match request {
             Request::Write(call) => {
-                if let Some((_, why)) = server.refuses.filter(|(until, _)| Executor::now() < *until) {
+                if let Some((_, why)) = server.refuses.filter(|(until, _)| Executor::now() < *until)
+                {
                     return Err(why);
                 }
                 Ok(Reply::Wrote(server.write(node, call)))
@@ -336,13 +398,18 @@ impl Redis {
             Request::Get(room) => {
                 let now = server.clock();
                 server.data.forget(now);
-                Ok(Reply::Found(server.data.pins.get(room).map(|kept| kept.value.clone())))
+                Ok(Reply::Found(
+                    server.data.pins.get(room).map(|kept| kept.value.clone()),
+                ))
             }
             Request::Load => {
                 let now = server.clock();
                 server.data.forget(now);
                 let pins = server.data.pins.iter();
-                let pins = pins.map(|(room, kept)| PinUpdate { room: *room, pin: kept.value.clone() });
+                let pins = pins.map(|(room, kept)| PinUpdate {
+                    room: *room,
+                    pin: kept.value.clone(),
+                });
                 Ok(Reply::All(pins.collect()))
             }
         }
@@ -355,7 +422,14 @@ pub(super) async fn ask(
     request: Request,
 ) -> Result<Reply, StoreDownReason> {
     let (reply_sender, reply_receiver) = oneshot::channel();
-    if line.send(PendingRequest { at: Executor::now(), request, reply_sender }).is_err() {
+    if line
+        .send(PendingRequest {
+            at: Executor::now(),
+            request,
+            reply_sender,
+        })
+        .is_err()
+    {
         return Err(StoreDownReason::Closed);
     }
     match reply_receiver.await {

@@ -35,7 +35,11 @@ impl SimulationRun {
         let deadline = Executor::now() + timeout;
         while !holds(self) {
             assert_eq!(self.oracle.violation(), None);
-            assert!(Executor::now() < deadline, "timed out waiting for {what};{}", self.describe());
+            assert!(
+                Executor::now() < deadline,
+                "timed out waiting for {what};{}",
+                self.describe()
+            );
             self.run_with_requests(Executor::now() + MS);
         }
     }
@@ -58,22 +62,34 @@ impl SimulationRun {
 /// A lost snapshot must not block replication until its call times out, which takes ten seconds.
 #[test]
 fn a_lost_call_ends_with_its_partition() {
-    check(Plan { snapshot_after: 10, ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
-        cluster.wait_for("an owner", 10_000 * MS, |cluster| cluster.answering().is_some());
-        let follower = (0..3).rfind(|node| !cluster.raft_status(*node).unwrap().is_leader).unwrap();
-        let isolated = cluster.nodes[follower].id;
-        for other in cluster.nodes.iter().filter(|other| other.id != isolated) {
-            cluster.net.cut(isolated, other.id, true);
-            cluster.net.cut(other.id, isolated, true);
-        }
-        cluster.wait_for("a lost snapshot", 20_000 * MS, |cluster| cluster.net.lost_snapshots() > 0);
+    check(
+        Plan {
+            snapshot_after: 10,
+            ..Plan::fixed(&[1, 3, 5])
+        },
+        |cluster| {
+            cluster.wait_for("an owner", 10_000 * MS, |cluster| {
+                cluster.answering().is_some()
+            });
+            let follower = (0..3)
+                .rfind(|node| !cluster.raft_status(*node).unwrap().is_leader)
+                .unwrap();
+            let isolated = cluster.nodes[follower].id;
+            for other in cluster.nodes.iter().filter(|other| other.id != isolated) {
+                cluster.net.cut(isolated, other.id, true);
+                cluster.net.cut(other.id, isolated, true);
+            }
+            cluster.wait_for("a lost snapshot", 20_000 * MS, |cluster| {
+                cluster.net.lost_snapshots() > 0
+            });
 
-        let missed = cluster.leader_state().unwrap().revision;
-        cluster.net.mend();
-        cluster.wait_for("the follower to catch up", 2_000 * MS, |cluster| {
-            cluster.nodes[follower].peek(|raft| raft.state().revision) >= Some(missed)
-        });
-    });
+            let missed = cluster.leader_state().unwrap().revision;
+            cluster.net.mend();
+            cluster.wait_for("the follower to catch up", 2_000 * MS, |cluster| {
+                cluster.nodes[follower].peek(|raft| raft.state().revision) >= Some(missed)
+            });
+        },
+    );
 }
 
 /// The reports about the Redis servers take longer than a heartbeat interval, while the quorum is healthy.
@@ -83,23 +99,38 @@ fn the_reported_loss_holds_in_a_slow_network() {
         cluster.wait_for_pair().unwrap();
         // A leader's own reports do not cross the network, so the witness must lead.
         let ((leader, _, process), witness) = (cluster.some_leader().unwrap(), cluster.nodes[2].id);
-        drop(spawn(process, async move { leader.transfer_leadership(witness).await.unwrap() }));
+        drop(spawn(process, async move {
+            leader.transfer_leadership(witness).await.unwrap()
+        }));
         let (_, primary, replica) = cluster.wait_for_pair().unwrap();
         for node in &cluster.nodes {
-            cluster.net.delay_reports(node.id, 3 * cluster.plan.spec.timing().heartbeat);
+            cluster
+                .net
+                .delay_reports(node.id, 3 * cluster.plan.spec.timing().heartbeat);
         }
         cluster.run_with_requests(Executor::now() + 2_000 * MS);
-        assert!(!cluster.raft_status(primary).unwrap().is_leader, "the reports must cross the network");
+        assert!(
+            !cluster.raft_status(primary).unwrap().is_leader,
+            "the reports must cross the network"
+        );
 
         let lost = |cluster: &SimulationRun| cluster.managed.as_ref().unwrap().kept.lost;
         assert_eq!(lost(cluster), 0);
         cluster.managed.as_ref().unwrap().kill_server(primary);
         // The checker compares each lost write with the reported loss.
-        cluster.wait_for("a primary that lacks writes", 10_000 * MS, |cluster| lost(cluster) > 0);
+        cluster.wait_for("a primary that lacks writes", 10_000 * MS, |cluster| {
+            lost(cluster) > 0
+        });
         let state = cluster.leader_state().unwrap();
-        assert_eq!(state.redis.primary.as_ref().unwrap().node, cluster.nodes[replica].id);
+        assert_eq!(
+            state.redis.primary.as_ref().unwrap().node,
+            cluster.nodes[replica].id
+        );
         let loss = state.redis.moves.back().unwrap().loss.unwrap();
-        assert!(loss.last.is_some(), "an unbounded loss would excuse every write");
+        assert!(
+            loss.last.is_some(),
+            "an unbounded loss would excuse every write"
+        );
     });
 }
 
@@ -108,14 +139,22 @@ fn the_reported_loss_holds_in_a_slow_network() {
 fn a_running_cluster_changes_its_profile_in_both_directions() {
     let mut plan = Plan::fixed(&[1, 2, 3, 4, 5]);
     Arc::make_mut(&mut plan.spec).profile = Profile::Wan;
-    (plan.network_conditions.delay_min, plan.network_conditions.delay_max) = (5 * MS, 6 * MS);
+    (
+        plan.network_conditions.delay_min,
+        plan.network_conditions.delay_max,
+    ) = (5 * MS, 6 * MS);
     check(plan, |cluster| {
         let owner = cluster.wait_for_service(20_000 * MS);
         for profile in [Profile::Region, Profile::Wan, Profile::Region] {
             let interruptions = cluster.addresses.taken_over;
             cluster.change_profile(0);
             cluster.run_with_requests(Executor::now() + 8_000 * MS);
-            assert!(cluster.nodes.iter().all(|node| node.raft().unwrap().timing() == Timing::of(profile)));
+            assert!(
+                cluster
+                    .nodes
+                    .iter()
+                    .all(|node| node.raft().unwrap().timing() == Timing::of(profile))
+            );
             assert_eq!(cluster.addresses.taken_over, interruptions);
         }
         let leader = cluster.some_leader().unwrap().0.node();
@@ -137,13 +176,25 @@ fn a_running_cluster_changes_its_profile_in_both_directions() {
 fn a_profile_for_a_shorter_distance_can_be_undone() {
     let mut plan = Plan::fixed(&[1, 3, 5]);
     Arc::make_mut(&mut plan.spec).profile = Profile::Wan;
-    (plan.network_conditions.delay_min, plan.network_conditions.delay_max) = (60 * MS, 61 * MS);
+    (
+        plan.network_conditions.delay_min,
+        plan.network_conditions.delay_max,
+    ) = (60 * MS, 61 * MS);
     check(plan, |cluster| {
         cluster.wait_for_service(30_000 * MS);
         for profile in [Profile::Region, Profile::Wan] {
             cluster.change_profile(0);
             cluster.run_with_requests(Executor::now() + 10_000 * MS);
-            assert_eq!(cluster.leader_state().unwrap().spec.as_ref().unwrap().profile, profile);
+            assert_eq!(
+                cluster
+                    .leader_state()
+                    .unwrap()
+                    .spec
+                    .as_ref()
+                    .unwrap()
+                    .profile,
+                profile
+            );
         }
     });
 }
@@ -157,10 +208,15 @@ fn a_founder_without_its_disk_leaves_one_cluster() {
                 assert!(Executor::now() < 10_000 * MS, "the founding never began");
                 cluster.advance(MS / 10);
             }
-            assert_eq!((cluster.oracle.elections, cluster.oracle.is_founded), (elections, false));
+            assert_eq!(
+                (cluster.oracle.elections, cluster.oracle.is_founded),
+                (elections, false)
+            );
             cluster.replace_disk(0);
             assert!(cluster.has_restarted_founding && !cluster.nodes[0].disk.has_log());
-            cluster.wait_for("the founding", 20_000 * MS, |cluster| cluster.oracle.is_founded);
+            cluster.wait_for("the founding", 20_000 * MS, |cluster| {
+                cluster.oracle.is_founded
+            });
         });
     }
 }
@@ -175,9 +231,13 @@ fn an_address_leaves_a_black_hole_after_a_lost_route() {
         cluster.run_with_requests(Executor::now() + 3_000 * MS);
         cluster.nodes[0].kernel.obstruct(Some(Obstacle::NoRoute));
         let ip = cluster.plan.spec.floating_ips[0].name.clone();
-        cluster.wait_for("the first move", 5_000 * MS, |cluster| cluster.reached_node(&ip) > Some(0));
+        cluster.wait_for("the first move", 5_000 * MS, |cluster| {
+            cluster.reached_node(&ip) > Some(0)
+        });
         let standby = cluster.reached_node(&ip).unwrap();
-        cluster.nodes[standby].kernel.obstruct(Some(Obstacle::BlackHole));
+        cluster.nodes[standby]
+            .kernel
+            .obstruct(Some(Obstacle::BlackHole));
         assert!(![0, standby].contains(&cluster.wait_for_service(12_000 * MS)));
     });
 }
@@ -190,10 +250,14 @@ fn a_new_witness_makes_no_headline_good_while_clients_fail() {
         cluster.run_with_requests(Executor::now() + 3_000 * MS);
         assert_eq!(cluster.headline_severity(), Some(Severity::Good));
         cluster.replace_disk(2);
-        cluster.nodes[owner].kernel.obstruct(Some(Obstacle::GatewayDrops));
+        cluster.nodes[owner]
+            .kernel
+            .obstruct(Some(Obstacle::GatewayDrops));
         // Traffic of the last two seconds still confirms the way through the router.
         cluster.run_with_requests(Executor::now() + 2_100 * MS);
-        cluster.wait_for("the replacement", 10_000 * MS, |cluster| cluster.replacement.is_none());
+        cluster.wait_for("the replacement", 10_000 * MS, |cluster| {
+            cluster.replacement.is_none()
+        });
         for _ in 0..20 {
             assert_ne!(cluster.headline_severity(), Some(Severity::Good));
         }
@@ -204,14 +268,26 @@ fn a_new_witness_makes_no_headline_good_while_clients_fail() {
 #[test]
 fn a_port_that_closes_at_all_hosts_moves_nothing() {
     for obstacle in [Obstacle::LastPortDropped, Obstacle::PortDropped] {
-        check(Plan { host_probes: HostProbes::Refused, ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
-            cluster.wait_for_service(10_000 * MS);
-            cluster.run_with_requests(Executor::now() + 3_000 * MS);
-            cluster.nodes[..2].iter().for_each(|node| node.kernel.obstruct(Some(obstacle)));
-            cluster.run_with_requests(Executor::now() + 10_000 * MS);
-            assert_eq!(cluster.leader_state().unwrap().history.len(), 1, "{obstacle:?}");
-            assert_eq!(cluster.headline_severity(), Some(Severity::Critical));
-        });
+        check(
+            Plan {
+                host_probes: HostProbes::Refused,
+                ..Plan::fixed(&[1, 3, 5])
+            },
+            |cluster| {
+                cluster.wait_for_service(10_000 * MS);
+                cluster.run_with_requests(Executor::now() + 3_000 * MS);
+                cluster.nodes[..2]
+                    .iter()
+                    .for_each(|node| node.kernel.obstruct(Some(obstacle)));
+                cluster.run_with_requests(Executor::now() + 10_000 * MS);
+                assert_eq!(
+                    cluster.leader_state().unwrap().history.len(),
+                    1,
+                    "{obstacle:?}"
+                );
+                assert_eq!(cluster.headline_severity(), Some(Severity::Critical));
+            },
+        );
     }
 }
 
@@ -223,34 +299,55 @@ fn an_address_leaves_a_site_whose_hosts_cannot_hold_it() {
         cluster.obstruct(first, Obstacle::AddressRejected);
         cluster.wait_for("the move", 1_000 * MS, |cluster| cluster.is_moving(first));
         let last = cluster.wait_for_service(10_000 * MS);
-        assert_ne!(cluster.plan.spec.nodes[last].site, cluster.plan.spec.nodes[first].site);
+        assert_ne!(
+            cluster.plan.spec.nodes[last].site,
+            cluster.plan.spec.nodes[first].site
+        );
     });
 }
 
 /// The second owner fails too, so the address waits for the first one's back-off. The liveness rule checks the whole time.
 #[test]
 fn an_address_returns_when_the_back_off_ends() {
-    check(Plan { ask_every: Duration::from_millis(500), ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
-        assert_eq!(cluster.wait_for_service(10_000 * MS), 0);
-        cluster.nodes[0].kernel.obstruct(Some(Obstacle::NoUpstreams));
-        assert_eq!(cluster.wait_for_service(10_000 * MS), 1);
-        let moved_at = Executor::now();
-        cluster.nodes[0].kernel.obstruct(None);
-        cluster.nodes[1].kernel.obstruct(Some(Obstacle::NoUpstreams));
-        assert_eq!(cluster.wait_for_service(70_000 * MS), 0);
-        assert!(Executor::now() - moved_at > 55_000 * MS);
-    });
+    check(
+        Plan {
+            ask_every: Duration::from_millis(500),
+            ..Plan::fixed(&[1, 3, 5])
+        },
+        |cluster| {
+            assert_eq!(cluster.wait_for_service(10_000 * MS), 0);
+            cluster.nodes[0]
+                .kernel
+                .obstruct(Some(Obstacle::NoUpstreams));
+            assert_eq!(cluster.wait_for_service(10_000 * MS), 1);
+            let moved_at = Executor::now();
+            cluster.nodes[0].kernel.obstruct(None);
+            cluster.nodes[1]
+                .kernel
+                .obstruct(Some(Obstacle::NoUpstreams));
+            assert_eq!(cluster.wait_for_service(70_000 * MS), 0);
+            assert!(Executor::now() - moved_at > 55_000 * MS);
+        },
+    );
 }
 
 /// The witness alone cannot locate this fault, and would need a minute.
 #[test]
 fn a_probe_target_shows_a_dropped_owner_within_seconds() {
-    check(Plan { host_probes: HostProbes::OnlyTarget, ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
-        assert_eq!(cluster.wait_for_service(10_000 * MS), 0);
-        cluster.run_with_requests(Executor::now() + 3_000 * MS);
-        cluster.nodes[0].kernel.obstruct(Some(Obstacle::GatewayDrops));
-        assert_eq!(cluster.wait_for_service(7_500 * MS), 1);
-    });
+    check(
+        Plan {
+            host_probes: HostProbes::OnlyTarget,
+            ..Plan::fixed(&[1, 3, 5])
+        },
+        |cluster| {
+            assert_eq!(cluster.wait_for_service(10_000 * MS), 0);
+            cluster.run_with_requests(Executor::now() + 3_000 * MS);
+            cluster.nodes[0]
+                .kernel
+                .obstruct(Some(Obstacle::GatewayDrops));
+            assert_eq!(cluster.wait_for_service(7_500 * MS), 1);
+        },
+    );
 }
 
 /// Every node with a driver has a routed address bound. An excluded owner must serve until the route has left it.
@@ -259,28 +356,52 @@ fn only_the_sites_of_a_routed_address_carry_it() {
     let mut plan = Plan::fixed(&[1, 3, 5]);
     let spec = Arc::make_mut(&mut plan.spec);
     let ip = &mut spec.floating_ips[0];
-    (ip.provider, ip.address, ip.sites) =
-        (ProviderKind::Ovh, [203, 0, 113, 10].into(), vec!["gra".parse().unwrap()]);
+    (ip.provider, ip.address, ip.sites) = (
+        ProviderKind::Ovh,
+        [203, 0, 113, 10].into(),
+        vec!["gra".parse().unwrap()],
+    );
     let ip = ip.name.clone();
     spec.nodes
         .iter_mut()
         .for_each(|node| node.provider_server = ServerName::new(format!("ns-{}", node.id)).ok());
     check(plan, |cluster| {
         let holders = |cluster: &SimulationRun| {
-            [0, 1].map(|node| cluster.nodes[node].running().unwrap().context.ip_driver.of(&ip).is_some())
+            [0, 1].map(|node| {
+                cluster.nodes[node]
+                    .running()
+                    .unwrap()
+                    .context
+                    .ip_driver
+                    .of(&ip)
+                    .is_some()
+            })
         };
-        assert_eq!((cluster.wait_for_service(10_000 * MS), holders(cluster)), (0, [true, false]));
+        assert_eq!(
+            (cluster.wait_for_service(10_000 * MS), holders(cluster)),
+            (0, [true, false])
+        );
 
         Arc::make_mut(&mut cluster.plan.spec).floating_ips[0].sites = vec!["sbg".parse().unwrap()];
-        let change = OperatorAction::Propose(Command::ApplySpec { spec: Arc::clone(&cluster.plan.spec) });
+        let change = OperatorAction::Propose(Command::ApplySpec {
+            spec: Arc::clone(&cluster.plan.spec),
+        });
         let (_, controller, process) = cluster.some_leader().unwrap();
-        drop(spawn(process, async move { drop(operate(&controller, change).await) }));
+        drop(spawn(process, async move {
+            drop(operate(&controller, change).await)
+        }));
         cluster.provider.slow_down(Duration::from_secs(3));
         cluster.wait_for("the new route", 10_000 * MS, |cluster| {
-            let is_routed_away = cluster.provider.routing(&ip).unwrap().to == Some(cluster.nodes[1].id);
-            assert!(is_routed_away || holders(cluster)[0], "the route leads to a host without the address");
+            let is_routed_away =
+                cluster.provider.routing(&ip).unwrap().to == Some(cluster.nodes[1].id);
+            assert!(
+                is_routed_away || holders(cluster)[0],
+                "the route leads to a host without the address"
+            );
             is_routed_away
         });
-        cluster.wait_for("the withdrawal", 5_000 * MS, |cluster| holders(cluster) == [false, true]);
+        cluster.wait_for("the withdrawal", 5_000 * MS, |cluster| {
+            holders(cluster) == [false, true]
+        });
     });
 }

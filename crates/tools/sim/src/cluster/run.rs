@@ -14,20 +14,28 @@ use twinsite_model::DisabledRules;
 impl Run {
     /// Returns the default run of a seed.
     pub fn of(seed: u64) -> Self {
-        Self { seed, ..Self::default() }
+        Self {
+            seed,
+            ..Self::default()
+        }
     }
 
     /// Enables a seeded bug.
     #[must_use]
     pub fn with(self, mistake: SeededBug) -> Self {
-        Self { mistake: Some(mistake), ..self }
+        Self {
+            mistake: Some(mistake),
+            ..self
+        }
     }
 
     /// Runs `work` inside an idle, seeded tokio runtime. Tokio's channels randomise their wake-up order with
     /// the seed of the entered runtime.
     pub(super) fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
         let lots = RngSeed::from_bytes(&self.seed.to_le_bytes());
-        let runtime = tokio::runtime::Builder::new_current_thread().rng_seed(lots).build();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .rng_seed(lots)
+            .build();
         let runtime = runtime.expect("a runtime without drivers needs no system resources");
         // Disable tokio's cooperative budget, which would make our tasks wait for a turn that tokio never gives.
         runtime.block_on(unconstrained(async { work() }))
@@ -58,8 +66,18 @@ impl Run {
             let message = panic.downcast_ref::<&str>().map(ToString::to_string);
             let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
             let detail = message.unwrap_or_else(|| "without a message".to_owned());
-            let violation = Some(Violation { rule: Rule::NoPanic, at_seconds: 0.0, detail });
-            SeedReport { violation, hash: 0, timeline: Vec::new(), events: 0, counts: BTreeMap::new() }
+            let violation = Some(Violation {
+                rule: Rule::NoPanic,
+                at_seconds: 0.0,
+                detail,
+            });
+            SeedReport {
+                violation,
+                hash: 0,
+                timeline: Vec::new(),
+                events: 0,
+                counts: BTreeMap::new(),
+            }
         })
     }
 }

@@ -35,7 +35,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_consensus::{ElectionBias, FoundingPlan, RaftOptions, RaftStopReason};
 use twinsite_model::spec::NodeKind;
-use twinsite_model::{CertificateSerial, Format, Generation, NodeId, ProviderCallOutcome, Revision};
+use twinsite_model::{
+    CertificateSerial, Format, Generation, NodeId, ProviderCallOutcome, Revision,
+};
 
 /// Duration of the fault phase.
 const STORMY: TrueTime = 20_000 * MS;
@@ -108,7 +110,11 @@ impl SimulationRun {
         plan.disk.loses_votes = mistake == Some(SeededBug::VoteNotKept);
         plan.disk.guesses = mistake == Some(SeededBug::DamageIsGuessedAt);
         let net = Net::new(plan.network_conditions);
-        let routed = plan.spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls());
+        let routed = plan
+            .spec
+            .floating_ips
+            .iter()
+            .filter(|ip| ip.provider.needs_calls());
         let provider = SimProvider::new(plan.behaviour, routed.map(|ip| ip.name.clone()));
         let sight = ProbeModel::new(&plan.spec, provider.clone());
         let known: BTreeSet<_> = plan.spec.nodes.iter().map(|node| node.id).collect();
@@ -150,7 +156,12 @@ impl SimulationRun {
         let ids = known.last().map_or(0, |id| id.0);
         let mut trace = Trace::new(run.timeline);
         trace.note(0, || plan.describe());
-        let ips = plan.spec.floating_ips.iter().map(|ip| ip.name.clone()).collect();
+        let ips = plan
+            .spec
+            .floating_ips
+            .iter()
+            .map(|ip| ip.name.clone())
+            .collect();
         let liveness = LivenessChecker::of(&plan);
         Self {
             executor,
@@ -222,7 +233,8 @@ impl SimulationRun {
         // The rules must also hold in the quiet phase.
         self.run_with_requests(well_by);
         if let Some(detail) = self.watches.verdict() {
-            self.oracle.report(Rule::WatchIsComplete, Executor::now(), detail);
+            self.oracle
+                .report(Rule::WatchIsComplete, Executor::now(), detail);
         }
         self.count("addresses taken over", self.addresses.taken_over);
         self.count("elections", self.oracle.elections);
@@ -230,7 +242,10 @@ impl SimulationRun {
         let (snapshots, in_a_move) = self.watches.snapshots();
         self.count("snapshots installed", snapshots);
         self.count("snapshots installed in the middle of a move", in_a_move);
-        self.count("owners that changed during a call", self.oracle.changed_during_a_call);
+        self.count(
+            "owners that changed during a call",
+            self.oracle.changed_during_a_call,
+        );
         self.count_calls();
         if let Some(managed) = &self.managed {
             let (late, appointed, lost) = (managed.late, managed.kept.appointed, managed.kept.lost);
@@ -243,16 +258,25 @@ impl SimulationRun {
 
     /// Lets a leader that runs an older program begin a change of the voters, and not finish it.
     fn leave_joint_configuration(&mut self) {
-        let Some((raft, _, process)) = self.some_leader().filter(|_| self.plan.format < Format::NEWEST)
+        let Some((raft, _, process)) = self
+            .some_leader()
+            .filter(|_| self.plan.format < Format::NEWEST)
         else {
             return;
         };
-        let voter = raft.status().borrow().voters().find(|voter| *voter != raft.node());
-        let Some(voter) = voter.filter(|_| self.replacement.is_none() && self.disaster.lost.is_empty())
+        let voter = raft
+            .status()
+            .borrow()
+            .voters()
+            .find(|voter| *voter != raft.node());
+        let Some(voter) =
+            voter.filter(|_| self.replacement.is_none() && self.disaster.lost.is_empty())
         else {
             return;
         };
-        drop(spawn(process, async move { drop(raft.begin_joint_promotion(voter).await) }));
+        drop(spawn(process, async move {
+            drop(raft.begin_joint_promotion(voter).await)
+        }));
         self.advance(self.plan.network_conditions.delay_min);
     }
 
@@ -314,14 +338,30 @@ impl SimulationRun {
     pub(super) fn advance(&mut self, pause: TrueTime) {
         let until = Executor::now() + pause;
         while Executor::now() < until {
-            let next = self.later.keys().next().map_or(until, |(at, _)| until.min(*at));
-            let Self { executor, oracle, addresses, nodes, provider, managed, plan, trace, .. } = self;
+            let next = self
+                .later
+                .keys()
+                .next()
+                .map_or(until, |(at, _)| until.min(*at));
+            let Self {
+                executor,
+                oracle,
+                addresses,
+                nodes,
+                provider,
+                managed,
+                plan,
+                trace,
+                ..
+            } = self;
             let drift_ppm = plan.spec.timing().drift_ppm;
             executor.run_until(next, |polled| {
                 let now = Executor::now();
                 // Only a node's own tasks change its state.
-                let active =
-                    nodes.iter().filter(|node| node.process.is_some_and(|process| polled.contains(&process)));
+                let active = nodes.iter().filter(|node| {
+                    node.process
+                        .is_some_and(|process| polled.contains(&process))
+                });
                 oracle.check(active.clone(), now, trace);
                 addresses.check(nodes, now, trace, oracle);
                 if let Some(violation) = provider.check(now, trace) {
@@ -335,7 +375,11 @@ impl SimulationRun {
             self.read_announcements();
             self.check_rooms(Executor::now());
             self.guardians();
-            while let Some(entry) = self.later.first_entry().filter(|entry| entry.key().0 <= next) {
+            while let Some(entry) = self
+                .later
+                .first_entry()
+                .filter(|entry| entry.key().0 <= next)
+            {
                 let (node, undo) = entry.remove();
                 self.undo(node, undo);
             }
@@ -352,13 +396,19 @@ impl SimulationRun {
             ("errands that came to nothing", ProviderCallOutcome::NotMade),
             ("errands that were refused", ProviderCallOutcome::Refused),
             ("errands that were taken", ProviderCallOutcome::Accepted),
-            ("errands that were waited out", ProviderCallOutcome::WaitedOut),
+            (
+                "errands that were waited out",
+                ProviderCallOutcome::WaitedOut,
+            ),
             ("errands without an answer", ProviderCallOutcome::Unanswered),
         ] {
             self.count(what, self.watches.provider_calls(end));
         }
         self.count("calls while another task worked", counts.conflicts);
-        self.count("answers of the provider that were lost", counts.answers_lost);
+        self.count(
+            "answers of the provider that were lost",
+            counts.answers_lost,
+        );
         self.count("tasks that failed", counts.tasks_failed);
         self.count("tasks that hung", counts.tasks_hung);
         self.count("tasks that came to pass twice", counts.tasks_twice);
@@ -368,10 +418,18 @@ impl SimulationRun {
         let (written, late) = self.files.take_written();
         let now = Executor::now();
         for written in &written {
-            let WriteRecord { upstream, by, wanted, .. } = written;
+            let WriteRecord {
+                upstream,
+                by,
+                wanted,
+                ..
+            } = written;
             self.trace.mix(&[now, by.0, wanted.token.epoch.0]);
             self.trace.note(now, || {
-                format!("{by} writes to {upstream} the address {} under {}", wanted.address, wanted.token)
+                format!(
+                    "{by} writes to {upstream} the address {} under {}",
+                    wanted.address, wanted.token
+                )
             });
             announced::check(
                 written,
@@ -392,7 +450,11 @@ impl SimulationRun {
         self.events += 1;
         let number = self.events;
         let own = self.random.fork();
-        if self.only.as_ref().is_some_and(|only| !only.contains(&number)) {
+        if self
+            .only
+            .as_ref()
+            .is_some_and(|only| !only.contains(&number))
+        {
             return;
         }
         let everybodys = std::mem::replace(&mut self.random, own);
@@ -405,7 +467,10 @@ impl SimulationRun {
     }
 
     pub(super) fn count(&mut self, what: &'static str, times: u64) {
-        *self.counts.get_mut(what).expect("everything that is counted is in the list") += times;
+        *self
+            .counts
+            .get_mut(what)
+            .expect("everything that is counted is in the list") += times;
     }
 
     pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
@@ -426,17 +491,36 @@ impl SimulationRun {
         self.net.check_with(id, options.membership.clone());
         self.note(|| format!("{id} starts"));
         let (sight, pace, mistake) = (self.sight.clone(), self.plan.pace, self.mistake);
-        let (watches, provider, meetings) =
-            (self.watches.clone(), self.provider.clone(), self.meetings.clone());
+        let (watches, provider, meetings) = (
+            self.watches.clone(),
+            self.provider.clone(),
+            self.meetings.clone(),
+        );
         let host_probes = self.plan.host_probes;
         let has_older_reports = self.has_older_reports(node);
-        self.count("starts of nodes with older reports", u64::from(has_older_reports));
-        let note = self.disaster.note.as_ref().filter(|(survivor, _)| *survivor == node);
+        self.count(
+            "starts of nodes with older reports",
+            u64::from(has_older_reports),
+        );
+        let note = self
+            .disaster
+            .note
+            .as_ref()
+            .filter(|(survivor, _)| *survivor == node);
         let recovery = note.map(|(_, note)| note.clone());
         let (site, files) = (spec.nodes[node].site.clone(), self.files.clone());
-        let (kernel, end) = (self.nodes[node].kernel.clone(), self.nodes[node].end.clone());
-        let redis = self.managed.as_ref().and_then(|managed| managed.on_host(node));
-        let relay = self.clients.as_ref().map(|clients| clients.start_process(id, kernel.clone()));
+        let (kernel, end) = (
+            self.nodes[node].kernel.clone(),
+            self.nodes[node].end.clone(),
+        );
+        let redis = self
+            .managed
+            .as_ref()
+            .and_then(|managed| managed.on_host(node));
+        let relay = self
+            .clients
+            .as_ref()
+            .map(|clients| clients.start_process(id, kernel.clone()));
         self.nodes[node].relays.extend(relay.clone());
         self.nodes[node].start(mistake, |process, incarnation, guardian| ProcessStart {
             process,
@@ -467,7 +551,10 @@ impl SimulationRun {
     }
 
     fn is_witness(&self, id: NodeId) -> bool {
-        self.plan.spec.node(id).is_some_and(|node| node.kind == NodeKind::Witness)
+        self.plan
+            .spec
+            .node(id)
+            .is_some_and(|node| node.kind == NodeKind::Witness)
     }
 
     /// Starts all nodes. The first one founds the cluster.
@@ -495,7 +582,8 @@ impl SimulationRun {
         for node in 0..self.nodes.len() {
             if let Some(why) = self.nodes[node].broken() {
                 let id = self.nodes[node].id;
-                self.oracle.report(Rule::NoPanic, Executor::now(), format!("{id}: {why}"));
+                self.oracle
+                    .report(Rule::NoPanic, Executor::now(), format!("{id}: {why}"));
             }
             if self.nodes[node].has_ended() {
                 self.count("nodes that ended in good order", 1);
@@ -514,17 +602,22 @@ impl SimulationRun {
     /// Checks that a node did not stop because it cannot decode a log entry. Only a member that a majority has preceded may have to.
     fn check_stop(&mut self, node: usize) {
         let (id, node) = (self.nodes[node].id, &self.nodes[node]);
-        let stopped = node.peek(|raft| raft.status().borrow().stopped.clone()).flatten();
+        let stopped = node
+            .peek(|raft| raft.status().borrow().stopped.clone())
+            .flatten();
         let recorded = &self.oracle.recorded;
         let is_late = !recorded.contains(&id) && 2 * recorded.len() > self.nodes.len();
         if let Some(RaftStopReason::Undecodable { why, .. }) = stopped.filter(|_| !is_late) {
-            self.oracle.report(Rule::Readable, Executor::now(), format!("{id}: {why}"));
+            self.oracle
+                .report(Rule::Readable, Executor::now(), format!("{id}: {why}"));
         }
     }
 
     pub(super) fn has_stopped(&self, node: usize) -> bool {
         let node = &self.nodes[node];
-        let stopped = node.raft().is_some_and(|raft| raft.status().borrow().stopped.is_some());
+        let stopped = node
+            .raft()
+            .is_some_and(|raft| raft.status().borrow().stopped.is_some());
         node.refusal().is_some() || stopped
     }
 
@@ -538,7 +631,8 @@ impl SimulationRun {
         if let Some(redis) = &self.meetings.redis {
             redis.heal();
         }
-        self.sight.change(|health| health.values_mut().for_each(|healthy| *healthy = true));
+        self.sight
+            .change(|health| health.values_mut().for_each(|healthy| *healthy = true));
         for node in 0..self.nodes.len() {
             self.resume_machine(node);
             self.nodes[node].freeze(false);
@@ -546,7 +640,9 @@ impl SimulationRun {
             self.net.renew(self.nodes[node].id);
             Executor::change_clock(self.nodes[node].machine, |clock, _| clock.set_wall_error(0));
             let health = self.plan.disk;
-            self.nodes[node].disk.set_health(|present| *present = health);
+            self.nodes[node]
+                .disk
+                .set_health(|present| *present = health);
             let upgrades = self.nodes[node].runs_format < Format::NEWEST;
             self.nodes[node].format = Format::NEWEST;
             if upgrades || self.has_stopped(node) || self.nodes[node].has_ended() {
@@ -567,6 +663,11 @@ impl SimulationRun {
     /// Whether an address is moving, according to this node's state.
     pub(super) fn is_moving(&self, node: usize) -> bool {
         let state = self.nodes[node].raft().map(|raft| raft.state());
-        state.is_some_and(|state| state.floating_ips.values().any(|entry| entry.operation.is_some()))
+        state.is_some_and(|state| {
+            state
+                .floating_ips
+                .values()
+                .any(|entry| entry.operation.is_some())
+        })
     }
 }

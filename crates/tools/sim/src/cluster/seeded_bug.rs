@@ -97,7 +97,10 @@ impl SeededBug {
 
     /// Whether the bug can only appear when external clients cannot reach a running owner.
     pub(super) const fn is_about_hidden_owners(self) -> bool {
-        matches!(self, Self::Rule(DisabledRule::SilenceMovesNothing | DisabledRule::UnableOwnerStays))
+        matches!(
+            self,
+            Self::Rule(DisabledRule::SilenceMovesNothing | DisabledRule::UnableOwnerStays)
+        )
     }
 
     /// Returns all seeded bugs available in this build.
@@ -120,7 +123,10 @@ impl SeededBug {
             Self::AnswerAfterPermit,
             Self::KeptSocketNotBound,
         ];
-        let rules = DisabledRule::ALL.into_iter().filter(|_| DisabledRules::AVAILABLE).map(Self::Rule);
+        let rules = DisabledRule::ALL
+            .into_iter()
+            .filter(|_| DisabledRules::AVAILABLE)
+            .map(Self::Rule);
         own.into_iter().chain(rules).collect()
     }
 }

@@ -8,10 +8,16 @@ use std::collections::BTreeSet;
 /// violated. See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002. Returns
 /// `None` if the run violates no rule. The callback gets the number of remaining events after each attempt.
 pub fn shrink(run: &Run, mut on_progress: impl FnMut(usize)) -> Option<Run> {
-    let whole = Run { timeline: false, ..run.clone() }.execute();
+    let whole = Run {
+        timeline: false,
+        ..run.clone()
+    }
+    .execute();
     let rule = whole.violation?.rule;
-    let mut left: Vec<u64> =
-        run.only.clone().map_or_else(|| (1..=whole.events).collect(), |only| only.into_iter().collect());
+    let mut left: Vec<u64> = run.only.clone().map_or_else(
+        || (1..=whole.events).collect(),
+        |only| only.into_iter().collect(),
+    );
     let mut part = left.len().div_ceil(2).max(1);
     loop {
         let mut smaller = false;
@@ -28,7 +34,10 @@ pub fn shrink(run: &Run, mut on_progress: impl FnMut(usize)) -> Option<Run> {
             on_progress(left.len());
         }
         if part == 1 && !smaller {
-            return Some(Run { only: Some(left.into_iter().collect()), ..run.clone() });
+            return Some(Run {
+                only: Some(left.into_iter().collect()),
+                ..run.clone()
+            });
         }
         part = (part / 2).max(1);
     }
@@ -36,6 +45,13 @@ pub fn shrink(run: &Run, mut on_progress: impl FnMut(usize)) -> Option<Run> {
 
 fn breaks(run: &Run, only: &[u64], rule: Rule) -> bool {
     let only = Some(only.iter().copied().collect::<BTreeSet<_>>());
-    let report = Run { timeline: false, only, ..run.clone() }.execute();
-    report.violation.is_some_and(|violation| violation.rule == rule)
+    let report = Run {
+        timeline: false,
+        only,
+        ..run.clone()
+    }
+    .execute();
+    report
+        .violation
+        .is_some_and(|violation| violation.rule == rule)
 }

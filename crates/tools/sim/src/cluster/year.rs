@@ -15,7 +15,9 @@ use twinsite_consensus::Disk;
 use twinsite_controller::{OperatorAction, OperatorRequest};
 use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate, KeyId};
 use twinsite_model::spec::{self, UpstreamSpec};
-use twinsite_model::{ClusterSpec, Command, MoveKind, MoveRequest, MoveTarget, RoomKey, UpstreamName};
+use twinsite_model::{
+    ClusterSpec, Command, MoveKind, MoveRequest, MoveTarget, RoomKey, UpstreamName,
+};
 
 const SECOND: TrueTime = 1_000 * MS;
 const SECONDS_PER_DAY: u64 = 86_400;
@@ -71,10 +73,16 @@ pub struct YearSample {
 
 /// Simulates the first `duration` of the day, and passes a sample to `observe` every ten minutes. Fails if two nodes answer
 /// for the address, or a task of a node ends.
-pub fn simulate_year(duration: Duration, mut observe: impl FnMut(&YearSample)) -> Result<(), String> {
+pub fn simulate_year(
+    duration: Duration,
+    mut observe: impl FnMut(&YearSample),
+) -> Result<(), String> {
     let run = Run::of(1);
     run.inside(|| {
-        let mut year = Year { cluster: SimulationRun::calm(&run, three_nodes()), events: Arc::default() };
+        let mut year = Year {
+            cluster: SimulationRun::calm(&run, three_nodes()),
+            events: Arc::default(),
+        };
         for second in 1..=duration.as_secs() {
             for (event, count) in YEAR {
                 let due = |second| count * second / SECONDS_PER_DAY;
@@ -92,9 +100,12 @@ pub fn simulate_year(duration: Duration, mut observe: impl FnMut(&YearSample)) -
 
 fn three_nodes() -> ClusterSpec {
     let hosts = (0..CERTIFICATES).map(|number| format!("{{ hosts = ['{}'] }}", host(number)));
-    let acme =
-        format!("[acme]\naccept_terms = true\ncertificate = [{}]\n", hosts.collect::<Vec<_>>().join(", "));
-    let text = spec::to_toml(&super::plan::base()).expect("the specification can be written") + &acme;
+    let acme = format!(
+        "[acme]\naccept_terms = true\ncertificate = [{}]\n",
+        hosts.collect::<Vec<_>>().join(", ")
+    );
+    let text =
+        spec::to_toml(&super::plan::base()).expect("the specification can be written") + &acme;
     let mut spec = spec::from_toml(&text).expect("the specification is valid");
     spec.nodes.retain(|node| [1, 3, 5].contains(&node.id.0));
     spec
@@ -112,7 +123,9 @@ struct Year {
 impl Year {
     fn begin(&mut self, event: YearEvent, number: u64) {
         let spec = Arc::clone(&self.cluster.plan.spec);
-        let upstream = spec.upstreams[(number / 2) as usize % spec.upstreams.len()].name.clone();
+        let upstream = spec.upstreams[(number / 2) as usize % spec.upstreams.len()]
+            .name
+            .clone();
         match event {
             YearEvent::Switchover => {
                 let ip = spec.floating_ips[0].name.clone();
@@ -132,17 +145,30 @@ impl Year {
             }
             YearEvent::Specification => {
                 let new = self.with_new_upstreams(&spec, number);
-                self.operate(event, OperatorAction::Propose(Command::ApplySpec { spec: Arc::new(new) }));
+                self.operate(
+                    event,
+                    OperatorAction::Propose(Command::ApplySpec {
+                        spec: Arc::new(new),
+                    }),
+                );
             }
             YearEvent::HealthChange => {
-                self.cluster.sight.change(|health| health.extend([(upstream, number % 2 == 1)]));
+                self.cluster
+                    .sight
+                    .change(|health| health.extend([(upstream, number % 2 == 1)]));
                 self.counter(event)();
             }
             YearEvent::CertificateRenewal => {
-                let (hosts, certificate) = (HostNames::new([host(number)]), Arc::new(certificate(number)));
+                let (hosts, certificate) = (
+                    HostNames::new([host(number)]),
+                    Arc::new(certificate(number)),
+                );
                 self.operate(
                     event,
-                    OperatorAction::Propose(Command::Acme(AcmeCommand::Import { hosts, certificate })),
+                    OperatorAction::Propose(Command::Acme(AcmeCommand::Import {
+                        hosts,
+                        certificate,
+                    })),
                 );
             }
             YearEvent::Room => self.open_room(number, upstream),
@@ -156,10 +182,17 @@ impl Year {
     }
 
     fn operate(&self, event: YearEvent, action: OperatorAction) {
-        let Some((_, controller, process)) = self.cluster.some_leader() else { return };
+        let Some((_, controller, process)) = self.cluster.some_leader() else {
+            return;
+        };
         let (by, count) = ("operator".to_owned(), self.counter(event));
-        let request =
-            OperatorRequest { by, request: None, expected_revision: None, preconditions: Vec::new(), action };
+        let request = OperatorRequest {
+            by,
+            request: None,
+            expected_revision: None,
+            preconditions: Vec::new(),
+            action,
+        };
         drop(spawn(process, async move {
             if matches!(controller.operator(request).await, Ok(Ok(_))) {
                 count();
@@ -169,15 +202,22 @@ impl Year {
 
     fn with_new_upstreams(&self, base: &ClusterSpec, number: u64) -> ClusterSpec {
         let upstream = |place| {
-            let name = UpstreamName::new(format!("extra-{number}-{place}")).expect("the name is valid");
-            UpstreamSpec::new(name, base.sites[0].name.clone(), format!("extra-{number}-{place}:80"))
+            let name =
+                UpstreamName::new(format!("extra-{number}-{place}")).expect("the name is valid");
+            UpstreamSpec::new(
+                name,
+                base.sites[0].name.clone(),
+                format!("extra-{number}-{place}:80"),
+            )
         };
         let mut spec = base.clone();
         spec.upstreams.extend((0..REPLACED_UPSTREAMS).map(upstream));
         self.cluster.sight.change(|health| {
             health.retain(|name, _| base.upstream(name).is_some());
             health.extend(
-                spec.upstreams[base.upstreams.len()..].iter().map(|extra| (extra.name.clone(), true)),
+                spec.upstreams[base.upstreams.len()..]
+                    .iter()
+                    .map(|extra| (extra.name.clone(), true)),
             );
         });
         spec
@@ -185,11 +225,19 @@ impl Year {
 
     /// Places a room through one of the two proxies, and opens a tunnel for a moment.
     fn open_room(&self, number: u64, upstream: UpstreamName) {
-        let mut proxies = self.cluster.nodes[..2].iter().cycle().skip(number as usize % 2).take(2);
-        let Some((node, process)) = proxies.find_map(|node| node.running().zip(node.process)) else {
+        let mut proxies = self.cluster.nodes[..2]
+            .iter()
+            .cycle()
+            .skip(number as usize % 2)
+            .take(2);
+        let Some((node, process)) = proxies.find_map(|node| node.running().zip(node.process))
+        else {
             return;
         };
-        let (room, count) = (RoomKey(u128::from(number).to_le_bytes()), self.counter(YearEvent::Room));
+        let (room, count) = (
+            RoomKey(u128::from(number).to_le_bytes()),
+            self.counter(YearEvent::Room),
+        );
         drop(spawn(process, async move {
             if let Ok(placed) = node.rooms.sessions.place(room, upstream, None).await {
                 node.rooms.sessions.observe_live([(room, placed.upstream)]);
@@ -209,11 +257,20 @@ impl Year {
     }
 
     fn sample(&self, elapsed: Duration) -> YearSample {
-        let disks = self.cluster.nodes.iter().filter_map(|node| node.disk.load().ok()).map(|disk| {
-            disk.log.iter().map(|(_, entry)| entry.len()).sum::<usize>()
-                + disk.snapshot.map_or(0, |(_, state)| state.len())
-        });
-        let state = self.cluster.some_leader().map(|(raft, ..)| raft.state()).unwrap_or_default();
+        let disks = self
+            .cluster
+            .nodes
+            .iter()
+            .filter_map(|node| node.disk.load().ok())
+            .map(|disk| {
+                disk.log.iter().map(|(_, entry)| entry.len()).sum::<usize>()
+                    + disk.snapshot.map_or(0, |(_, state)| state.len())
+            });
+        let state = self
+            .cluster
+            .some_leader()
+            .map(|(raft, ..)| raft.state())
+            .unwrap_or_default();
         YearSample {
             elapsed,
             disk_bytes: disks.max().unwrap_or_default(),
@@ -246,10 +303,18 @@ mod tests {
     #[ignore = "takes 40 s"]
     fn the_first_half_hour_has_every_kind_of_event() {
         let mut samples = Vec::new();
-        simulate_year(Duration::from_mins(30), |sample| samples.push(sample.clone())).unwrap();
-        let [first, _, last] = &samples[..] else { panic!("{samples:?}") };
+        simulate_year(Duration::from_mins(30), |sample| {
+            samples.push(sample.clone())
+        })
+        .unwrap();
+        let [first, _, last] = &samples[..] else {
+            panic!("{samples:?}")
+        };
         for (event, count) in YEAR {
-            let (planned, accepted) = (count / 48, last.events.get(&event).copied().unwrap_or_default());
+            let (planned, accepted) = (
+                count / 48,
+                last.events.get(&event).copied().unwrap_or_default(),
+            );
             assert!(
                 accepted > 0 && accepted + 1 + planned / 100 >= planned,
                 "{event:?}: {accepted} of {planned}"

@@ -137,11 +137,18 @@ impl Drop for TimerKey {
 /// Adds a task to a process, unless the process was killed.
 pub(super) fn add(process: ProcessId, work: Work) {
     with(|state| {
-        let id = TaskId { number: state.number(), slot: state.tasks.vacant_key() };
+        let id = TaskId {
+            number: state.number(),
+            slot: state.tasks.vacant_key(),
+        };
         if !state.processes.contains_key(&process) {
             return;
         }
-        state.tasks.insert(Task { id, process, work: Some((work, Arc::new(Wakeup(id)).into())) });
+        state.tasks.insert(Task {
+            id,
+            process,
+            work: Some((work, Arc::new(Wakeup(id)).into())),
+        });
         WOKEN.with_borrow_mut(|woken| woken.push(id));
     });
 }
@@ -158,11 +165,18 @@ impl State {
 
     /// Tasks of a process, the oldest first.
     fn tasks_of(&self, process: ProcessId) -> BTreeSet<TaskId> {
-        self.tasks.iter().filter(|(_, task)| task.process == process).map(|(_, task)| task.id).collect()
+        self.tasks
+            .iter()
+            .filter(|(_, task)| task.process == process)
+            .map(|(_, task)| task.id)
+            .collect()
     }
 
     fn clock(&self, process: ProcessId) -> &HostClock {
-        let machine = self.processes.get(&process).map_or(MachineId(0), |process| process.machine);
+        let machine = self
+            .processes
+            .get(&process)
+            .map_or(MachineId(0), |process| process.machine);
         &self.machines[&machine].clock
     }
 
@@ -176,9 +190,15 @@ impl State {
             if ready.is_empty() {
                 return None;
             }
-            let at = if self.shuffles { self.random.usize(..ready.len()) } else { 0 };
+            let at = if self.shuffles {
+                self.random.usize(..ready.len())
+            } else {
+                0
+            };
             let id = ready.remove(at);
-            let Some(&mut Task { process, .. }) = self.task(id) else { continue };
+            let Some(&mut Task { process, .. }) = self.task(id) else {
+                continue;
+            };
             if !self.runs(&self.processes[&process]) {
                 self.processes.get_mut(&process)?.parked.insert(id);
                 continue;
@@ -205,14 +225,21 @@ impl State {
             return false;
         };
         self.now = self.now.max(at);
-        while let Some(entry) = self.timers.first_entry().filter(|entry| entry.key().0 <= self.now) {
+        while let Some(entry) = self
+            .timers
+            .first_entry()
+            .filter(|entry| entry.key().0 <= self.now)
+        {
             entry.remove().wake();
         }
         true
     }
 
     fn wake_all_of(&mut self, machine: MachineId) {
-        let processes = self.processes.iter().filter(|(_, process)| process.machine == machine);
+        let processes = self
+            .processes
+            .iter()
+            .filter(|(_, process)| process.machine == machine);
         let tasks: Vec<_> = processes.flat_map(|(id, _)| self.tasks_of(*id)).collect();
         WOKEN.with_borrow_mut(|woken| woken.extend(tasks));
     }
@@ -230,7 +257,11 @@ impl Executor {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let clock = HostClock::new(BOOT_START, 0);
-        let world = Process { machine: MachineId(0), frozen: false, parked: BTreeSet::new() };
+        let world = Process {
+            machine: MachineId(0),
+            frozen: false,
+            parked: BTreeSet::new(),
+        };
         let state = State {
             now: 0,
             next: 0,
@@ -238,7 +269,13 @@ impl Executor {
             random,
             tasks: Slab::new(),
             processes: BTreeMap::from([(ProcessId::WORLD, world)]),
-            machines: BTreeMap::from([(MachineId(0), Machine { clock, still: false })]),
+            machines: BTreeMap::from([(
+                MachineId(0),
+                Machine {
+                    clock,
+                    still: false,
+                },
+            )]),
             timers: BTreeMap::new(),
             current: ProcessId::WORLD,
             polls_at_once: 0,
@@ -246,7 +283,10 @@ impl Executor {
         let before = STATE.replace(Some(state));
         assert!(before.is_none(), "one simulation at a time on a thread");
         WOKEN.take();
-        Self { ready: Vec::new(), polled: Vec::new() }
+        Self {
+            ready: Vec::new(),
+            polled: Vec::new(),
+        }
     }
 
     /// True time, in nanoseconds since the beginning.
@@ -269,7 +309,13 @@ impl Executor {
         with(|state| {
             let id = MachineId(u32::try_from(state.machines.len()).unwrap_or(u32::MAX));
             let clock = HostClock::new(BOOT_START + state.now, rate_ppm);
-            state.machines.insert(id, Machine { clock, still: false });
+            state.machines.insert(
+                id,
+                Machine {
+                    clock,
+                    still: false,
+                },
+            );
             id
         })
     }
@@ -278,7 +324,11 @@ impl Executor {
     pub(crate) fn add_process(machine: MachineId) -> ProcessId {
         with(|state| {
             let id = ProcessId(u32::try_from(state.number()).unwrap_or(u32::MAX));
-            let process = Process { machine, frozen: false, parked: BTreeSet::new() };
+            let process = Process {
+                machine,
+                frozen: false,
+                parked: BTreeSet::new(),
+            };
             state.processes.insert(id, process);
             id
         })
@@ -288,7 +338,11 @@ impl Executor {
     pub(crate) fn kill(process: ProcessId) {
         let tasks = with(|state| {
             state.processes.remove(&process);
-            state.tasks_of(process).into_iter().map(|id| state.tasks.remove(id.slot)).collect::<Vec<_>>()
+            state
+                .tasks_of(process)
+                .into_iter()
+                .map(|id| state.tasks.remove(id.slot))
+                .collect::<Vec<_>>()
         });
         // Drop outside the state borrow, because destructors may wake other tasks or cancel timers.
         drop(tasks);
@@ -310,7 +364,9 @@ impl Executor {
     pub(crate) fn pause_machine(machine: MachineId, with_clock: bool) {
         with(|state| {
             let now = state.now;
-            let Some(held) = state.machines.get_mut(&machine) else { return };
+            let Some(held) = state.machines.get_mut(&machine) else {
+                return;
+            };
             held.still = true;
             if with_clock && !held.clock.is_paused() {
                 held.clock.pause(now);
@@ -322,7 +378,9 @@ impl Executor {
     pub(crate) fn resume_machine(machine: MachineId) -> Duration {
         with(|state| {
             let now = state.now;
-            let Some(held) = state.machines.get_mut(&machine) else { return Duration::ZERO };
+            let Some(held) = state.machines.get_mut(&machine) else {
+                return Duration::ZERO;
+            };
             held.still = false;
             let missed = held.clock.resume(now);
             state.wake_all_of(machine);

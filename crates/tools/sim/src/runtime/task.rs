@@ -32,6 +32,9 @@ where
 {
     let (done, is_done) = oneshot::channel();
     // An `async` block would hold the future twice.
-    executor::add(process, Box::pin(future.map(|value| drop(done.send(value)))));
+    executor::add(
+        process,
+        Box::pin(future.map(|value| drop(done.send(value)))),
+    );
     JoinHandle(is_done)
 }

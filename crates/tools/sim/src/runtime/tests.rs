@@ -31,8 +31,15 @@ fn noted(notes: &Notes) -> Vec<(u64, &'static str)> {
 fn a_timer_wakes_the_waker_of_its_future() {
     use futures_util::stream::{FuturesUnordered, StreamExt};
     let mut executor = Executor::new(1);
-    let sleeps = || [10, 20].map(|ms| SimRuntime::sleep(Duration::from_millis(ms))).into_iter();
-    assert_eq!(executor.block_on(async { sleeps().collect::<FuturesUnordered<_>>().count().await }), 2);
+    let sleeps = || {
+        [10, 20]
+            .map(|ms| SimRuntime::sleep(Duration::from_millis(ms)))
+            .into_iter()
+    };
+    assert_eq!(
+        executor.block_on(async { sleeps().collect::<FuturesUnordered<_>>().count().await }),
+        2
+    );
 }
 
 #[test]
@@ -91,7 +98,10 @@ fn joining_a_task_of_a_killed_process_fails() {
     executor.run_until(50 * MS, |_| ());
     assert_eq!(noted(&notes), [(10, "tick")]);
     assert_eq!(executor.block_on(never), Err(JoinError));
-    assert_eq!(executor.block_on(spawn(process, async { 1 })), Err(JoinError));
+    assert_eq!(
+        executor.block_on(spawn(process, async { 1 })),
+        Err(JoinError)
+    );
 }
 
 #[test]

@@ -18,11 +18,17 @@ impl twinsite_consensus::runtime::traits::Instant for SimInstant {
     }
 
     fn checked_add(&self, duration: Duration) -> Option<Self> {
-        self.0.0.checked_add(duration).map(|time| Self(BootTime(time)))
+        self.0
+            .0
+            .checked_add(duration)
+            .map(|time| Self(BootTime(time)))
     }
 
     fn checked_sub(&self, duration: Duration) -> Option<Self> {
-        self.0.0.checked_sub(duration).map(|time| Self(BootTime(time)))
+        self.0
+            .0
+            .checked_sub(duration)
+            .map(|time| Self(BootTime(time)))
     }
 }
 
@@ -72,7 +78,10 @@ pub(crate) struct Sleep {
 
 impl Sleep {
     pub(super) fn until(deadline: SimInstant) -> Self {
-        Self { deadline, timer: None }
+        Self {
+            deadline,
+            timer: None,
+        }
     }
 }
 
@@ -103,7 +112,10 @@ pub(crate) struct Timeout<F> {
 
 impl<F> Timeout<F> {
     pub(super) fn new(future: F, sleep: Sleep) -> Self {
-        Self { future: Box::pin(future), sleep }
+        Self {
+            future: Box::pin(future),
+            sleep,
+        }
     }
 }
 
@@ -114,6 +126,8 @@ impl<F: Future> Future for Timeout<F> {
         if let Poll::Ready(value) = self.future.as_mut().poll(context) {
             return Poll::Ready(Ok(value));
         }
-        Pin::new(&mut self.sleep).poll(context).map(|()| Err(Elapsed))
+        Pin::new(&mut self.sleep)
+            .poll(context)
+            .map(|()| Err(Elapsed))
     }
 }

@@ -50,13 +50,29 @@ impl Keepalived {
         launcher: Launcher,
         advert: Duration,
     ) -> Result<Self, ProcessError> {
-        let made = tempfile::Builder::new().prefix("twinsite-keepalived-").tempdir();
-        let folder = made.map_err(|source| FilesError::Write { path: std::env::temp_dir(), source })?;
-        let hosts = layout.serving_sites().filter_map(|site| layout.nodes_at(site).next().cloned()).collect();
+        let made = tempfile::Builder::new()
+            .prefix("twinsite-keepalived-")
+            .tempdir();
+        let folder = made.map_err(|source| FilesError::Write {
+            path: std::env::temp_dir(),
+            source,
+        })?;
+        let hosts = layout
+            .serving_sites()
+            .filter_map(|site| layout.nodes_at(site).next().cloned())
+            .collect();
         let children = Children::new().map_err(ProcessError::Reaper)?;
         let layout = layout.clone();
-        let mut keepalived =
-            Self { _lab: lab, layout, launcher, advert, hosts, leaving: None, children, folder };
+        let mut keepalived = Self {
+            _lab: lab,
+            layout,
+            launcher,
+            advert,
+            hosts,
+            leaving: None,
+            children,
+            folder,
+        };
         for number in 0..keepalived.hosts.len() {
             keepalived.start_server(number)?;
             keepalived.write_config(number, PRIORITY - number)?;
@@ -67,15 +83,26 @@ impl Keepalived {
 
     fn start_server(&mut self, number: usize) -> Result<(), ProcessError> {
         let host = &self.hosts[number];
-        let Some(instance) = self.layout.instances_at(&host.site).next() else { return Ok(()) };
+        let Some(instance) = self.layout.instances_at(&host.site).next() else {
+            return Ok(());
+        };
         // Listen on all addresses of the host, including the floating one once it arrives.
         let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), HTTP_PORT);
-        let place = InstanceLayout { address, ..instance.clone() };
+        let place = InstanceLayout {
+            address,
+            ..instance.clone()
+        };
         let folder = self.folder.path();
-        let command = self.launcher.meeting(&place, &folder.join("announced"), &folder.join("answers"), None);
+        let command = self.launcher.meeting(
+            &place,
+            &folder.join("announced"),
+            &folder.join("answers"),
+            None,
+        );
         let command = lab::on_host(host.name.as_str(), &command);
         let log = folder.join(format!("{}.log", place.name));
-        self.children.spawn(&ProcessName::Instance(place.name), command, &log, true)
+        self.children
+            .spawn(&ProcessName::Instance(place.name), command, &log, true)
     }
 
     fn start_daemon(&mut self, number: usize) -> Result<(), ProcessError> {
@@ -84,7 +111,9 @@ impl Keepalived {
             return Ok(());
         }
         let mut command = Command::new(PROGRAM);
-        command.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(self.file(number, "conf"));
+        command
+            .args(["--dont-fork", "--log-console", "--vrrp", "--use-file"])
+            .arg(self.file(number, "conf"));
         for (option, extension) in [("--pid", "pid"), ("--vrrp_pid", "vrrp.pid")] {
             let path = self.file(number, extension);
             // Remove the PID file of a killed daemon, or the new one would assume that it still runs.
@@ -98,12 +127,19 @@ impl Keepalived {
 
     fn write_config(&self, number: usize, priority: usize) -> Result<(), ProcessError> {
         let path = self.file(number, "conf");
-        let text = config(&self.layout, &self.hosts[number].name, priority, self.advert);
+        let text = config(
+            &self.layout,
+            &self.hosts[number].name,
+            priority,
+            self.advert,
+        );
         fs::write(&path, text).map_err(|source| FilesError::Write { path, source }.into())
     }
 
     fn file(&self, number: usize, extension: &str) -> PathBuf {
-        self.folder.path().join(format!("{}.{extension}", self.hosts[number].name))
+        self.folder
+            .path()
+            .join(format!("{}.{extension}", self.hosts[number].name))
     }
 
     fn process(&self, number: usize) -> ProcessName {
@@ -119,12 +155,17 @@ impl Keepalived {
     fn daemons(&self, number: usize) -> Vec<Pid> {
         let process = self.process(number);
         let all = self.children.pids().all();
-        let Some((_, first)) = all.into_iter().find(|(name, _)| *name == process) else { return Vec::new() };
+        let Some((_, first)) = all.into_iter().find(|(name, _)| *name == process) else {
+            return Vec::new();
+        };
         let path = Path::new("/proc").join(format!("{first}/task/{first}/children"));
         let started = fs::read_to_string(path).unwrap_or_default();
-        let started = started.split_whitespace().filter_map(|pid| pid.parse().ok());
+        let started = started
+            .split_whitespace()
+            .filter_map(|pid| pid.parse().ok());
         let pids = std::iter::once(first).chain(started);
-        pids.filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).collect()
+        pids.filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
+            .collect()
     }
 
     fn signal(&self, number: usize, signal: Signal) -> Result<(), ProcessError> {
@@ -204,10 +245,24 @@ mod tests {
 
     #[test]
     fn the_configuration_sets_priority_and_advert() {
-        let layout =
-            Layout::on(NetworkMode::Lab, 0, Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded);
-        let text = config(&layout, &layout.nodes[0].name, 101, Duration::from_millis(100));
-        for line in ["    priority 101", "    advert_int 0.1", "        10.88.0.10/32 dev eth0"] {
+        let layout = Layout::on(
+            NetworkMode::Lab,
+            0,
+            Profile::Lan,
+            &ClusterShape::default(),
+            StoreChoice::Embedded,
+        );
+        let text = config(
+            &layout,
+            &layout.nodes[0].name,
+            101,
+            Duration::from_millis(100),
+        );
+        for line in [
+            "    priority 101",
+            "    advert_int 0.1",
+            "        10.88.0.10/32 dev eth0",
+        ] {
             assert!(text.lines().any(|found| found == line), "{line}: {text}");
         }
         let text = config(&layout, &layout.nodes[0].name, 101, Duration::from_secs(1));

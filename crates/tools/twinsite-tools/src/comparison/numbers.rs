@@ -81,7 +81,11 @@ impl Comparison {
                 trials: trials.clone(),
             })
         });
-        let apart = trials.values().flatten().map(|trial| trial.probes_apart_max_ms).max();
+        let apart = trials
+            .values()
+            .flatten()
+            .map(|trial| trial.probes_apart_max_ms)
+            .max();
         Self {
             runs,
             lasts_ms: u64::try_from(LASTS.as_millis()).unwrap_or(u64::MAX),
@@ -98,7 +102,11 @@ impl Comparison {
 
     /// Whether everything was measured.
     pub fn is_complete(&self) -> bool {
-        self.failed.is_empty() && self.cells.iter().all(|cell| cell.trials.len() == self.runs as usize)
+        self.failed.is_empty()
+            && self
+                .cells
+                .iter()
+                .all(|cell| cell.trials.len() == self.runs as usize)
     }
 }
 
@@ -109,12 +117,30 @@ mod tests {
     #[test]
     fn percentiles_use_the_nearest_rank() {
         assert_eq!(TrialStatistics::of([]), None);
-        assert_eq!(TrialStatistics::of([7]), Some(TrialStatistics { median: 7, p99: 7, max: 7 }));
+        assert_eq!(
+            TrialStatistics::of([7]),
+            Some(TrialStatistics {
+                median: 7,
+                p99: 7,
+                max: 7
+            })
+        );
         assert_eq!(
             TrialStatistics::of((1..=20).rev()),
-            Some(TrialStatistics { median: 11, p99: 20, max: 20 })
+            Some(TrialStatistics {
+                median: 11,
+                p99: 20,
+                max: 20
+            })
         );
-        assert_eq!(TrialStatistics::of(1..=200), Some(TrialStatistics { median: 101, p99: 198, max: 200 }));
+        assert_eq!(
+            TrialStatistics::of(1..=200),
+            Some(TrialStatistics {
+                median: 101,
+                p99: 198,
+                max: 200
+            })
+        );
     }
 
     #[test]
@@ -132,10 +158,22 @@ mod tests {
             probes_apart_max_ms: 3,
         };
         let key = (System::TwinsiteLan, Cause::Planned);
-        let two = BTreeMap::from([(key, vec![trial.clone(), Trial { probes_apart_max_ms: 9, ..trial }])]);
+        let two = BTreeMap::from([(
+            key,
+            vec![
+                trial.clone(),
+                Trial {
+                    probes_apart_max_ms: 9,
+                    ..trial
+                },
+            ],
+        )]);
         let whole = Comparison::new(2, &two, Vec::new());
         assert!(whole.is_complete());
-        assert_eq!((whole.cells[0].failed_requests, whole.probes_apart_max_ms), (2, 9));
+        assert_eq!(
+            (whole.cells[0].failed_requests, whole.probes_apart_max_ms),
+            (2, 9)
+        );
         assert!(!Comparison::new(3, &two, Vec::new()).is_complete());
         assert!(!Comparison::new(2, &two, vec!["why".to_owned()]).is_complete());
     }

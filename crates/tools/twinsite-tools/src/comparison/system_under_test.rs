@@ -79,7 +79,11 @@ pub(super) async fn start(
         let loss = LossPercent::try_from(1).unwrap_or_default();
         shape_all_links(
             &cluster,
-            LinkShape { delay: Duration::from_millis(5), loss, ..LinkShape::default() },
+            LinkShape {
+                delay: Duration::from_millis(5),
+                loss,
+                ..LinkShape::default()
+            },
         )?;
     }
     Ok(Box::new(TwinsiteSystem { cluster, api }))
@@ -179,7 +183,10 @@ impl SystemUnderTest for TwinsiteSystem {
                 Cause::Planned => {
                     let layout = self.cluster.layout();
                     let here = layout.node(owner).map(|node| node.site.clone());
-                    let other = layout.serving_sites().find(|site| Some(*site) != here.as_ref()).cloned();
+                    let other = layout
+                        .serving_sites()
+                        .find(|site| Some(*site) != here.as_ref())
+                        .cloned();
                     if let Some(other) = other {
                         self.api.switchover(&other).await?;
                     }

@@ -91,9 +91,18 @@ pub(super) async fn perform(
     let probing = prober.finish()?;
 
     let whole = load.recorder().recording();
-    let connections = whole.answers.iter().filter(|answer| answer.kind == Kind::NewConnection);
+    let connections = whole
+        .answers
+        .iter()
+        .filter(|answer| answer.kind == Kind::NewConnection);
     let moments: Vec<_> = connections.map(|answer| answer.received).collect();
-    let found = hosts::find(&probing, Period { from: began, to: ended });
+    let found = hosts::find(
+        &probing,
+        Period {
+            from: began,
+            to: ended,
+        },
+    );
     let attempts = twinsite_drill::report::Attempts::of(&seen.requests, &seen.connects);
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Ok(Trial {
@@ -116,8 +125,14 @@ async fn wait_for_responses(recorder: &Recorder) -> Result<(), CompareError> {
     let deadline = Instant::now() + READY_MAX;
     let mut since = None;
     loop {
-        let recent = recorder.last_answer().is_some_and(|last| last.elapsed() <= RECENT);
-        since = if recent { since.or_else(|| Some(Instant::now())) } else { None };
+        let recent = recorder
+            .last_answer()
+            .is_some_and(|last| last.elapsed() <= RECENT);
+        since = if recent {
+            since.or_else(|| Some(Instant::now()))
+        } else {
+            None
+        };
         if since.is_some_and(|since: Instant| since.elapsed() >= BEFORE) {
             return Ok(());
         }
@@ -143,7 +158,10 @@ async fn steady(prober: &Prober) -> Result<NodeName, CompareError> {
             return Ok(host.clone());
         }
         if Instant::now() >= deadline {
-            return Err(CompareError::NotSteady { timeout: READY_MAX, answering });
+            return Err(CompareError::NotSteady {
+                timeout: READY_MAX,
+                answering,
+            });
         }
         sleep(LOOK_EVERY).await;
     }

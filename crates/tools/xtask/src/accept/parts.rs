@@ -95,7 +95,12 @@ struct TestGroup {
 }
 
 const fn once(part: Part, modules: &'static [&'static str], minutes: u64) -> TestGroup {
-    TestGroup { part, modules, minutes: (minutes, minutes), counts: &[] }
+    TestGroup {
+        part,
+        modules,
+        minutes: (minutes, minutes),
+        counts: &[],
+    }
 }
 
 const ROUNDS: &str = "TWINSITE_ROUNDS";
@@ -127,7 +132,12 @@ const TEST_GROUPS: [TestGroup; 21] = [
     once(Part::Founding, &["founding::services"], 2),
     once(Part::Meetings, &["founding::calls"], 8),
     once(Part::Meetings, &["founding::calls::entrances"], 5),
-    TestGroup { part: Part::Meetings, modules: &["meetings"], minutes: (3, 45), counts: &[(ROUNDS, 1, 20)] },
+    TestGroup {
+        part: Part::Meetings,
+        modules: &["meetings"],
+        minutes: (3, 45),
+        counts: &[(ROUNDS, 1, 20)],
+    },
     once(Part::Operation, &["operation"], 3),
     once(Part::Operation, &["programs", "caddyfile"], 4),
     TestGroup {
@@ -136,9 +146,18 @@ const TEST_GROUPS: [TestGroup; 21] = [
         minutes: (4, 15),
         counts: &[(ROUNDS, 2, 20), ("TWINSITE_OVERLOAD_SECONDS", 20, 60)],
     },
-    TestGroup { part: Part::Traffic, modules: &["redis"], minutes: (3, 30), counts: &[(ROUNDS, 2, 50)] },
+    TestGroup {
+        part: Part::Traffic,
+        modules: &["redis"],
+        minutes: (3, 30),
+        counts: &[(ROUNDS, 2, 50)],
+    },
     once(Part::Rehearsal, &["rehearsal"], 3),
-    once(Part::Rehearsal, &["rehearsal::drills", "rehearsal::live_drills"], 2),
+    once(
+        Part::Rehearsal,
+        &["rehearsal::drills", "rehearsal::live_drills"],
+        2,
+    ),
     once(Part::Packages, &["operation::package"], 3),
     once(Part::Packages, &["operation::playbooks"], 2),
     once(Part::Packages, &["operation::lifecycle"], 5),
@@ -191,7 +210,9 @@ const UNRELIABLE_PROVIDER: [&str; 2] = ["provider-site-loss", "provider-switchov
 impl Part {
     /// The name on the command line and in the reports.
     pub fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value()
+            .map(|value| value.get_name().to_owned())
+            .unwrap_or_default()
     }
 
     /// Returns its items. The drills among them run `program`.
@@ -203,14 +224,17 @@ impl Part {
             }
             Self::Fuzz => fuzzing(counts),
             Self::Models => {
-                let mut command = cargo(&["test", "--manifest-path", "crates/tools/models/Cargo.toml"]);
+                let mut command =
+                    cargo(&["test", "--manifest-path", "crates/tools/models/Cargo.toml"]);
                 command.env("CARGO_TARGET_DIR", target().join("models"));
                 vec![other("every state of both models", command, 3)]
             }
             Self::Simulation => simulation(counts),
-            _ => {
-                TEST_GROUPS.iter().filter(|group| group.part == self).map(|group| group.job(counts)).collect()
-            }
+            _ => TEST_GROUPS
+                .iter()
+                .filter(|group| group.part == self)
+                .map(|group| group.job(counts))
+                .collect(),
         })
     }
 }
@@ -220,15 +244,24 @@ impl TestGroup {
         let minutes = counts.pick(self.minutes.0, self.minutes.1);
         let mut job = strict_tests(&self.modules.join(", "), &self.filter(), minutes);
         for (variable, short, long) in self.counts {
-            job.command.env(variable, counts.pick(short, long).to_string());
+            job.command
+                .env(variable, counts.pick(short, long).to_string());
         }
         job
     }
 
     fn filter(&self) -> String {
         let select = |module: &str| format!("test(/^{module}::/)");
-        let is_below = |other: &&str| self.modules.iter().any(|own| other.starts_with(&format!("{own}::")));
-        let all = TEST_GROUPS.iter().flat_map(|group| group.modules).copied().chain([REPEATED_BY_DRILLS]);
+        let is_below = |other: &&str| {
+            self.modules
+                .iter()
+                .any(|own| other.starts_with(&format!("{own}::")))
+        };
+        let all = TEST_GROUPS
+            .iter()
+            .flat_map(|group| group.modules)
+            .copied()
+            .chain([REPEATED_BY_DRILLS]);
         let own: Vec<_> = self.modules.iter().copied().map(select).collect();
         let mut terms = vec![format!("binary(e2e) & ({})", own.join(" | "))];
         terms.extend(all.filter(is_below).map(select));
@@ -240,25 +273,42 @@ impl TestGroup {
 fn strict_tests(item: &str, filter: &str, minutes: u64) -> Job {
     let mut command = nextest("run");
     command.args(["--workspace", "--profile=accept", "--filterset", filter]);
-    command.env("TWINSITE_STRICT", "1").env("PROPTEST_RNG_SEED", unused_seed().to_string());
+    command
+        .env("TWINSITE_STRICT", "1")
+        .env("PROPTEST_RNG_SEED", unused_seed().to_string());
     Job {
         item: item.to_owned(),
         command,
-        kind: JobKind::Tests { filter: filter.to_owned() },
+        kind: JobKind::Tests {
+            filter: filter.to_owned(),
+        },
         expected: Duration::from_mins(minutes),
     }
 }
 
 fn other(item: &str, command: Command, minutes: u64) -> Job {
-    Job { item: item.to_owned(), command, kind: JobKind::Other, expected: Duration::from_mins(minutes) }
+    Job {
+        item: item.to_owned(),
+        command,
+        kind: JobKind::Other,
+        expected: Duration::from_mins(minutes),
+    }
 }
 
 fn crate_tests(counts: Counts) -> Vec<Job> {
-    let mut netlink = strict_tests("addresses in the kernel", "binary(netlink)", counts.pick(3, 25));
-    netlink.command.env("TWINSITE_FREEZES", counts.pick("5", "100"));
+    let mut netlink = strict_tests(
+        "addresses in the kernel",
+        "binary(netlink)",
+        counts.pick(3, 25),
+    );
+    netlink
+        .command
+        .env("TWINSITE_FREEZES", counts.pick("5", "100"));
     let filter = format!("all() - binary(e2e) - binary(netlink) - {SIMULATED} - test(fuzz_)");
     let mut others = strict_tests("the other crates", &filter, counts.pick(10, 40));
-    others.command.env("TWINSITE_FLIPS", counts.pick("2000", "all"));
+    others
+        .command
+        .env("TWINSITE_FLIPS", counts.pick("2000", "all"));
     vec![netlink, others]
 }
 
@@ -268,7 +318,10 @@ fn simulation(counts: Counts) -> Vec<Job> {
     tests.command.arg("--test-threads=6");
     let minutes = counts.pick(5, 60);
     let command = timed_sweep(Duration::from_mins(minutes), unused_seed());
-    vec![tests, other(&format!("new seeds for {minutes} min"), command, minutes)]
+    vec![
+        tests,
+        other(&format!("new seeds for {minutes} min"), command, minutes),
+    ]
 }
 
 fn fuzzing(counts: Counts) -> Vec<Job> {
@@ -279,8 +332,11 @@ fn fuzzing(counts: Counts) -> Vec<Job> {
     let minutes = counts.pick(1, 10);
     let command = cargo(&["xtask", "fuzz", "--for", &format!("{minutes}m")]);
     // There are four readers, and they need a build of their own.
-    let readers =
-        other(&format!("four readers with `cargo fuzz`, {minutes} min each"), command, 4 * minutes + 5);
+    let readers = other(
+        &format!("four readers with `cargo fuzz`, {minutes} min each"),
+        command,
+        4 * minutes + 5,
+    );
     vec![decoders, readers]
 }
 
@@ -309,10 +365,18 @@ fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts, program: &Path) ->
             expected: drill.run_time() * runs,
         };
         let runs = runs_of(&drill, counts);
-        jobs.push(job(drill.name.clone(), drill.as_operator(program, runs), runs));
+        jobs.push(job(
+            drill.name.clone(),
+            drill.as_operator(program, runs),
+            runs,
+        ));
         if part == Part::CoreDrills {
             let runs = counts.pick(1, runs);
-            jobs.push(job(format!("{}, in the demo", drill.name), drill.in_demo(program, runs), runs));
+            jobs.push(job(
+                format!("{}, in the demo", drill.name),
+                drill.in_demo(program, runs),
+                runs,
+            ));
         }
     }
     jobs
@@ -368,7 +432,12 @@ mod tests {
     #[test]
     fn a_part_takes_20_minutes_at_most_and_all_three_hours() {
         for part in Part::value_variants() {
-            assert!(expected(*part) <= Duration::from_mins(20), "{}: {:?}", part.name(), expected(*part));
+            assert!(
+                expected(*part) <= Duration::from_mins(20),
+                "{}: {:?}",
+                part.name(),
+                expected(*part)
+            );
         }
         let total: Duration = Part::value_variants().iter().copied().map(expected).sum();
         assert!(total <= Duration::from_hours(3), "{total:?}");
@@ -377,10 +446,16 @@ mod tests {
     #[test]
     fn every_module_of_the_end_to_end_tests_has_a_group() {
         let main = read(&root().join("tests/tests/main.rs")).unwrap();
-        let modules = main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+        let modules = main
+            .lines()
+            .filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
         let mut modules: Vec<_> = modules.collect();
         assert!(!modules.is_empty());
-        modules.retain(|module| !TEST_GROUPS.iter().any(|group| group.modules.contains(module)));
+        modules.retain(|module| {
+            !TEST_GROUPS
+                .iter()
+                .any(|group| group.modules.contains(module))
+        });
         assert_eq!(modules, [""; 0]);
     }
 
@@ -402,8 +477,14 @@ mod tests {
 
     #[test]
     fn the_nightly_workflow_runs_every_part() {
-        let names: Vec<_> = Part::value_variants().iter().map(|part| part.name()).collect();
+        let names: Vec<_> = Part::value_variants()
+            .iter()
+            .map(|part| part.name())
+            .collect();
         let workflow = read(&root().join(".github/workflows/nightly.yml")).unwrap();
-        assert!(workflow.contains(&format!("part: [{}]", names.join(", "))), "{names:?}");
+        assert!(
+            workflow.contains(&format!("part: [{}]", names.join(", "))),
+            "{names:?}"
+        );
     }
 }

@@ -12,7 +12,10 @@ const COTURN: Need = Debian("turnserver", "coturn");
 const CURL: Need = Debian("curl", "curl");
 const ETCD: Need = Debian("etcd", "etcd-server");
 const FIREFOX: Need = Debian("firefox-esr", "firefox-esr");
-const FONT: Need = Debian("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core");
+const FONT: Need = Debian(
+    "/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf",
+    "fonts-dejavu-core",
+);
 const GO: Need = Debian("go", "golang-go");
 const GROFF: Need = Debian("groff", "groff-base");
 const HAPROXY: Need = Debian("haproxy", "haproxy");
@@ -21,14 +24,20 @@ const JQ: Need = Debian("jq", "jq");
 const KEEPALIVED: Need = Debian("keepalived", "keepalived");
 const NFT: Need = Debian("nft", "nftables");
 const NGINX: Need = Debian("nginx", "nginx");
-const NGINX_STREAM: Need = Debian("/usr/lib/nginx/modules/ngx_stream_module.so", "libnginx-mod-stream");
+const NGINX_STREAM: Need = Debian(
+    "/usr/lib/nginx/modules/ngx_stream_module.so",
+    "libnginx-mod-stream",
+);
 const OPENSSL: Need = Debian("openssl", "openssl");
 const PATRONI: Need = Debian("patroni", "patroni");
 const PEBBLE: Need = Debian("pebble", "pebble");
 const POSTGRESQL: Need = Debian("psql", "postgresql");
 const PROMTOOL: Need = Debian("promtool", "prometheus");
 const PYTHON: Need = Debian("python3", "python3");
-const PYTHON_ETCD: Need = Debian("/usr/lib/python3/dist-packages/etcd/__init__.py", "python3-etcd");
+const PYTHON_ETCD: Need = Debian(
+    "/usr/lib/python3/dist-packages/etcd/__init__.py",
+    "python3-etcd",
+);
 const REDIS: Need = Debian("redis-server", "redis-server");
 const SCP: Need = Debian("scp", "openssh-client");
 const SCRIPT: Need = Debian("script", "bsdutils");
@@ -36,9 +45,15 @@ const SFTP: Need = Debian("/usr/lib/openssh/sftp-server", "openssh-sftp-server")
 const STRESS: Need = Debian("stress", "stress");
 const SOCKET_IO: Need = Npm("socketio");
 const FAKETIME: Need = if cfg!(target_arch = "aarch64") {
-    Debian("/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1", "libfaketime")
+    Debian(
+        "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
+        "libfaketime",
+    )
 } else {
-    Debian("/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1", "libfaketime")
+    Debian(
+        "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
+        "libfaketime",
+    )
 };
 
 /// The needs of the crates' tests, by package or by test program.
@@ -47,7 +62,10 @@ const OF_CRATES: &[(&str, &[Need])] = &[
     ("twinsite-lab", &[IP, NFT, REDIS]),
     ("twinsite-provider-simulator::provider", &[IP]),
     ("twinsite-providers", &[PYTHON]),
-    ("twinsite-proxy::proxy", &[CURL, HAPROXY, NGINX, NGINX_STREAM]),
+    (
+        "twinsite-proxy::proxy",
+        &[CURL, HAPROXY, NGINX, NGINX_STREAM],
+    ),
     ("twinsite-redis-endpoint::endpoint", &[REDIS]),
     ("twinsite-rooms::stores", &[REDIS]),
 ];
@@ -67,7 +85,10 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("founding::calls::firefox", &[FIREFOX]),
     ("founding::operate", &[JQ]),
     ("founding::services", &[PYTHON]),
-    ("founding::services::patroni", &[POSTGRESQL, ETCD, PATRONI, PYTHON_ETCD]),
+    (
+        "founding::services::patroni",
+        &[POSTGRESQL, ETCD, PATRONI, PYTHON_ETCD],
+    ),
     ("founding::services::turn", &[COTURN]),
     ("founding::tutorial", &[PYTHON]),
     ("meetings", &[REDIS, SOCKET_IO]),
@@ -76,12 +97,18 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("operation::monitoring::rules", &[PROMTOOL]),
     ("operation::package", &[BUILDAH, DebianRoot]),
     ("operation::playbooks", &[IP, ANSIBLE, DebianRoot]),
-    ("operation::rendered", &[IP, NFT, GROFF, PROMTOOL, SOCKET_IO]),
+    (
+        "operation::rendered",
+        &[IP, NFT, GROFF, PROMTOOL, SOCKET_IO],
+    ),
     ("programs", &[CURL]),
     ("programs::access", &[OPENSSL]),
     ("programs::clients", &[JQ, Npm("api-clients"), PythonGrpc]),
     ("programs::clients::manual", &[GO]),
-    ("programs::console", &[CHROMIUM, FONT, SCRIPT, Npm("browser")]),
+    (
+        "programs::console",
+        &[CHROMIUM, FONT, SCRIPT, Npm("browser")],
+    ),
     ("redis", &[REDIS]),
     ("redis::logins", &[SOCKET_IO]),
     ("redis::redis_clients", &[Npm("redis-clients"), PythonRedis]),
@@ -103,12 +130,15 @@ pub fn of_test(line: &str) -> impl Iterator<Item = Need> {
         (program, _) => (OF_CRATES, program),
     };
 
-    let rows = table.iter().filter(move |(parent, _)| is_within(path, parent));
+    let rows = table
+        .iter()
+        .filter(move |(parent, _)| is_within(path, parent));
     rows.flat_map(|(_, needs)| needs.iter().copied())
 }
 
 fn is_within(path: &str, parent: &str) -> bool {
-    path.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    path.strip_prefix(parent)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
 #[cfg(test)]
@@ -119,8 +149,14 @@ mod tests {
     fn a_test_has_only_the_needs_of_its_own_modules() {
         let needs = |line| of_test(line).collect::<Vec<_>>();
 
-        assert_eq!(needs("twinsite-tests::e2e redis::logins::survive"), [REDIS, SOCKET_IO]);
-        assert_eq!(needs("twinsite-tests::e2e redis::logins_of_another_module"), [REDIS]);
+        assert_eq!(
+            needs("twinsite-tests::e2e redis::logins::survive"),
+            [REDIS, SOCKET_IO]
+        );
+        assert_eq!(
+            needs("twinsite-tests::e2e redis::logins_of_another_module"),
+            [REDIS]
+        );
         assert_eq!(needs("twinsite-rooms::stores a_pin_survives"), [REDIS]);
         assert_eq!(needs("twinsite-rooms redis::tests::a_key"), []);
     }

@@ -31,8 +31,8 @@ struct Package {
 
 impl Workspace {
     pub fn read() -> Result<Self, TaskError> {
-        let printed =
-            output(&mut cargo(&["metadata", "--no-deps", "--format-version=1"])).unwrap_or_default();
+        let printed = output(&mut cargo(&["metadata", "--no-deps", "--format-version=1"]))
+            .unwrap_or_default();
         serde_json::from_str(&printed).map_err(|_| {
             TaskError::Failed("the workspace cannot be read; `cargo metadata` shows why".to_owned())
         })
@@ -57,8 +57,15 @@ pub struct Selection {
 
 impl Selection {
     pub fn everything(workspace: &Workspace) -> Self {
-        let packages = workspace.packages.iter().map(|package| package.name.clone()).collect();
-        Self { packages, filters: vec!["all()".to_owned()] }
+        let packages = workspace
+            .packages
+            .iter()
+            .map(|package| package.name.clone())
+            .collect();
+        Self {
+            packages,
+            filters: vec!["all()".to_owned()],
+        }
     }
 
     /// Selects the crates that `cargo test` leaves out, and the modules `sample` of the end-to-end tests.
@@ -82,10 +89,17 @@ impl Selection {
         for area in areas {
             let filters_before = selection.filters.len();
 
-            for package in workspace.packages.iter().filter(|package| package.is_in(area)) {
+            for package in workspace
+                .packages
+                .iter()
+                .filter(|package| package.is_in(area))
+            {
                 selection.add_package(&package.name);
             }
-            let module = root().join("tests/tests").join(area.replace("::", "/")).with_extension("rs");
+            let module = root()
+                .join("tests/tests")
+                .join(area.replace("::", "/"))
+                .with_extension("rs");
             if module.is_file() {
                 selection.add_end_to_end(area);
             }
@@ -107,14 +121,17 @@ impl Selection {
 
     fn add_end_to_end(&mut self, module: &str) {
         self.packages.insert(END_TO_END.to_owned());
-        self.filters.push(format!("(binary(e2e) & test(#{module}::*))"));
+        self.filters
+            .push(format!("(binary(e2e) & test(#{module}::*))"));
     }
 
     /// Returns the arguments for nextest.
     pub fn arguments(&self) -> impl Iterator<Item = String> {
         let packages = self.packages.iter().map(String::as_str).chain([PROGRAM]);
         let filter = format!("--filterset={}", self.filters.join(" | "));
-        packages.map(|name| format!("--package={name}")).chain([filter])
+        packages
+            .map(|name| format!("--package={name}"))
+            .chain([filter])
     }
 }
 
@@ -131,7 +148,10 @@ mod tests {
     #[test]
     fn an_area_is_a_group_a_crate_or_a_module() {
         assert_eq!(filters("proxy").unwrap(), ["package(twinsite-proxy)"]);
-        assert_eq!(filters("founding::acme").unwrap(), ["(binary(e2e) & test(#founding::acme::*))"]);
+        assert_eq!(
+            filters("founding::acme").unwrap(),
+            ["(binary(e2e) & test(#founding::acme::*))"]
+        );
         assert_eq!(
             filters("address").unwrap(),
             [

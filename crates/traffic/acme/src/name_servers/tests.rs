@@ -37,7 +37,10 @@ fn serve(socket: UdpSocket, values: fn(usize) -> Vec<RData<'static>>) -> Arc<Ato
         loop {
             let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
             let request = Packet::parse(&buffer[..length]).unwrap();
-            let (name, kind) = (request.questions[0].qname.to_string(), request.questions[0].qtype);
+            let (name, kind) = (
+                request.questions[0].qname.to_string(),
+                request.questions[0].qtype,
+            );
             let answers = match name.as_str() {
                 // Addresses in place of host names keep this host's resolver out of the test. The last one is closed.
                 "example.org" if kind == TYPE::NS.into() => {
@@ -47,7 +50,12 @@ fn serve(socket: UdpSocket, values: fn(usize) -> Vec<RData<'static>>) -> Arc<Ato
                 "acme.example.org" if kind == TYPE::TXT.into() => vec![txt("new")],
                 _ => Vec::new(),
             };
-            let bytes = response(request.id(), PacketFlag::AUTHORITATIVE_ANSWER, &name, answers);
+            let bytes = response(
+                request.id(),
+                PacketFlag::AUTHORITATIVE_ANSWER,
+                &name,
+                answers,
+            );
             socket.send_to(&bytes, client).await.unwrap();
         }
     });
@@ -59,11 +67,19 @@ async fn queries_until_done(second: fn(usize) -> Vec<RData<'static>>, limit: Dur
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let first = socket.local_addr().unwrap();
     serve(socket, |_| vec![txt("new")]);
-    let queries = serve(UdpSocket::bind(("127.0.0.2", first.port())).await.unwrap(), second);
+    let queries = serve(
+        UdpSocket::bind(("127.0.0.2", first.port())).await.unwrap(),
+        second,
+    );
     let closed = SocketAddr::from(([127, 0, 0, 3], first.port()));
-    let record = TxtRecord { name: NAME.to_owned(), value: "new".to_owned() };
+    let record = TxtRecord {
+        name: NAME.to_owned(),
+        value: "new".to_owned(),
+    };
     let servers = NameServers::new(vec![closed, first], first.port());
-    timeout(LONG / 2, servers.wait_for(&[record], limit)).await.unwrap();
+    timeout(LONG / 2, servers.wait_for(&[record], limit))
+        .await
+        .unwrap();
     queries.load(Ordering::Relaxed)
 }
 
@@ -79,7 +95,10 @@ async fn the_wait_ends_when_the_slowest_name_server_has_the_record() {
 
 #[tokio::test]
 async fn an_alias_or_a_record_that_never_arrives_blocks_no_order() {
-    assert_eq!(queries_until_done(|_| vec![alias("acme.example.org")], LONG).await, 1);
+    assert_eq!(
+        queries_until_done(|_| vec![alias("acme.example.org")], LONG).await,
+        1
+    );
     queries_until_done(|_| vec![alias(NAME)], Duration::from_millis(300)).await;
     queries_until_done(|_| Vec::new(), Duration::from_millis(300)).await;
 }
@@ -99,7 +118,10 @@ fn only_a_whole_authoritative_response_shows_that_a_record_is_missing() {
     let is_complete =
         |id, flags| parse(&response(id, flags, NAME, Vec::new()), 7, NAME).map(|it| it.is_complete);
     assert_eq!(is_complete(7, PacketFlag::AUTHORITATIVE_ANSWER), Some(true));
-    assert_eq!(is_complete(7, PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::TRUNCATION), Some(false));
+    assert_eq!(
+        is_complete(7, PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::TRUNCATION),
+        Some(false)
+    );
     assert_eq!(is_complete(7, PacketFlag::RECURSION_AVAILABLE), Some(false));
     assert_eq!(is_complete(8, PacketFlag::AUTHORITATIVE_ANSWER), None);
 }
@@ -107,7 +129,10 @@ fn only_a_whole_authoritative_response_shows_that_a_record_is_missing() {
 #[test]
 fn resolvers_are_read_from_their_lines() {
     let text = "# nameserver 192.0.2.9\nsearch example.org\nnameserver 192.0.2.1 # first\nnameserver\t::1\nnameserver";
-    assert_eq!(resolvers(text), ["192.0.2.1:53", "[::1]:53"].map(|it| it.parse().unwrap()));
+    assert_eq!(
+        resolvers(text),
+        ["192.0.2.1:53", "[::1]:53"].map(|it| it.parse().unwrap())
+    );
 }
 
 proptest::proptest! {

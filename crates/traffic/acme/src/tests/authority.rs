@@ -73,7 +73,14 @@ impl MockState {
             "challenge" => challenge,
             _ => return problem(404, "malformed", "no such resource"),
         };
-        (if resource.starts_with("new-") { 201 } else { 200 }, body)
+        (
+            if resource.starts_with("new-") {
+                201
+            } else {
+                200
+            },
+            body,
+        )
     }
 }
 
@@ -89,13 +96,24 @@ impl MockAuthority {
     pub(super) async fn start() -> Self {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
-        let config = ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
-        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-        let tls =
-            TlsAcceptor::from(Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key).unwrap()));
+        let config =
+            ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
+        let config = config
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
+        let tls = TlsAcceptor::from(Arc::new(
+            config
+                .with_single_cert(vec![own.cert.der().clone()], key)
+                .unwrap(),
+        ));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let origin = format!("https://{}", listener.local_addr().unwrap());
-        let this = Self { origin: origin.clone(), pem: own.cert.pem(), state: Arc::default() };
+        let this = Self {
+            origin: origin.clone(),
+            pem: own.cert.pem(),
+            state: Arc::default(),
+        };
         let state = Arc::clone(&this.state);
         tokio::spawn(async move {
             loop {
@@ -104,7 +122,12 @@ impl MockAuthority {
                 let stream = TokioIo::new(tls.accept(stream).await.unwrap());
                 let service = hyper::service::service_fn(|request| serve(request, &origin, &state));
                 let mut server = hyper::server::conn::http1::Builder::new();
-                drop(server.keep_alive(false).serve_connection(stream, service).await);
+                drop(
+                    server
+                        .keep_alive(false)
+                        .serve_connection(stream, service)
+                        .await,
+                );
             }
         });
         this
@@ -123,12 +146,23 @@ async fn serve(
     let path = request.uri().path().to_owned();
     let signed: Value =
         serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap_or_default();
-    let payload = BASE64_URL_SAFE_NO_PAD.decode(signed["payload"].as_str().unwrap_or_default()).unwrap();
+    let payload = BASE64_URL_SAFE_NO_PAD
+        .decode(signed["payload"].as_str().unwrap_or_default())
+        .unwrap();
     let payload = serde_json::from_slice(&payload).unwrap_or_default();
     let (status, body) = state.lock().respond(origin, &path, &payload);
-    let response = Response::builder().status(status).header("replay-nonce", "nonce");
-    let response = response.header("location", format!("{origin}{}", path.replace("/new-", "/")));
+    let response = Response::builder()
+        .status(status)
+        .header("replay-nonce", "nonce");
+    let response = response.header(
+        "location",
+        format!("{origin}{}", path.replace("/new-", "/")),
+    );
     // ZeroSSL sends this with successful responses.
-    let response = if status == 200 { response.header("retry-after", "86400") } else { response };
+    let response = if status == 200 {
+        response.header("retry-after", "86400")
+    } else {
+        response
+    };
     response.body(Full::new(body.to_string().into()))
 }

@@ -17,9 +17,21 @@ pub(super) struct MemoryCluster {
 
 impl MemoryCluster {
     pub(super) fn new(spec: ClusterSpec, format: Format) -> Self {
-        let this = Self { state: Mutex::new(State { format, ..State::default() }), keys: Mutex::default() };
-        this.apply(Command::ApplySpec { spec: Arc::new(spec) }).unwrap();
-        this.apply(Command::Acme(AcmeCommand::AppointIssuer { node: this.me() })).unwrap();
+        let this = Self {
+            state: Mutex::new(State {
+                format,
+                ..State::default()
+            }),
+            keys: Mutex::default(),
+        };
+        this.apply(Command::ApplySpec {
+            spec: Arc::new(spec),
+        })
+        .unwrap();
+        this.apply(Command::Acme(AcmeCommand::AppointIssuer {
+            node: this.me(),
+        }))
+        .unwrap();
         this
     }
 
@@ -27,7 +39,10 @@ impl MemoryCluster {
         let mut state = self.state.lock();
         let index = state.revision.0 + 1;
         let applied = state.apply(index, &Proposal::by_controller(self.now(), command));
-        applied.result.map(|_| applied.revision).map_err(|refusal| CommitRefusal(refusal.to_string()))
+        applied
+            .result
+            .map(|_| applied.revision)
+            .map_err(|refusal| CommitRefusal(refusal.to_string()))
     }
 }
 

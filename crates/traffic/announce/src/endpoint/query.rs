@@ -38,22 +38,32 @@ impl AnnounceQuery {
         let (mut upstream, mut after, mut wait, mut announces) = (None, None, Duration::ZERO, None);
         for (key, value) in form_urlencoded::parse(query.as_bytes()) {
             match &*key {
-                "upstream" => upstream = Some(UpstreamName::new(&*value).map_err(|_| QueryError::Name)?),
+                "upstream" => {
+                    upstream = Some(UpstreamName::new(&*value).map_err(|_| QueryError::Name)?)
+                }
                 "after" => after = Some(value.into_owned()).filter(|after| !after.is_empty()),
                 "wait" => {
-                    wait = humantime::parse_duration(&value).map_err(|_| QueryError::Wait)?.min(WAIT_MAX);
+                    wait = humantime::parse_duration(&value)
+                        .map_err(|_| QueryError::Wait)?
+                        .min(WAIT_MAX);
                 }
                 "announces" => {
                     // Only IPv6 addresses may contain colons and brackets.
-                    let is_any =
-                        value.is_empty() || is_host_name(&value) || value.parse::<std::net::IpAddr>().is_ok();
+                    let is_any = value.is_empty()
+                        || is_host_name(&value)
+                        || value.parse::<std::net::IpAddr>().is_ok();
                     announces = Some(value.into_owned()).filter(|_| is_any);
                     announces.as_ref().ok_or(QueryError::Announces)?;
                 }
                 _ => {} // a parameter of a later version
             }
         }
-        Ok(Self { upstream: upstream.ok_or(QueryError::Missing)?, after, wait, announces })
+        Ok(Self {
+            upstream: upstream.ok_or(QueryError::Missing)?,
+            after,
+            wait,
+            announces,
+        })
     }
 }
 
@@ -64,7 +74,8 @@ mod tests {
 
     #[test]
     fn parses_queries_and_reports_errors() {
-        let all = "upstream=gra-meet-1&after=192.0.2.1&wait=30s&announces=2001%3Adb8%3A%3A1&later=1";
+        let all =
+            "upstream=gra-meet-1&after=192.0.2.1&wait=30s&announces=2001%3Adb8%3A%3A1&later=1";
         let question = AnnounceQuery::parse(all).unwrap();
         assert_eq!(question.upstream.as_str(), "gra-meet-1");
         assert_eq!(question.after.as_deref(), Some("192.0.2.1"));
@@ -72,7 +83,10 @@ mod tests {
         assert_eq!(question.announces.as_deref(), Some("2001:db8::1"));
         let of = |query: &str| AnnounceQuery::parse(query);
         assert_eq!(of("upstream=a&wait=10h").unwrap().wait, WAIT_MAX);
-        assert_eq!(of("upstream=a&announces=").unwrap().announces.as_deref(), Some(""));
+        assert_eq!(
+            of("upstream=a&announces=").unwrap().announces.as_deref(),
+            Some("")
+        );
         assert_eq!(of(""), Err(QueryError::Missing));
         assert_eq!(of("upstream=A%20b"), Err(QueryError::Name));
         assert_eq!(of("upstream=a&wait=soon"), Err(QueryError::Wait));

@@ -38,19 +38,39 @@ async fn ask(address: SocketAddr, query: &str, accept: &str) -> String {
 async fn serves_the_published_address_as_json_and_text() {
     let endpoint = AnnounceEndpoint::new([name("one")]);
     let (address, _stop) = serve(&endpoint).await;
-    assert!(ask(address, "upstream=one", "*/*").await.starts_with("HTTP/1.1 503"), "no address is known yet");
+    assert!(
+        ask(address, "upstream=one", "*/*")
+            .await
+            .starts_with("HTTP/1.1 503"),
+        "no address is known yet"
+    );
     endpoint.publish(&name("one"), "192.0.2.1");
     let answer = ask(address, "upstream=one", "*/*").await;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    assert!(head.starts_with("HTTP/1.1 200") && head.contains("application/json"), "{head}");
+    assert!(
+        head.starts_with("HTTP/1.1 200") && head.contains("application/json"),
+        "{head}"
+    );
     let json: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(
         json,
         json!({"upstream": "one", "announcedIp": "192.0.2.1", "revision": "192.0.2.1", "forwarded": false})
     );
-    assert!(ask(address, "upstream=one", "text/plain").await.ends_with("\r\n\r\n192.0.2.1\n"));
-    assert!(ask(address, "upstream=two", "*/*").await.starts_with("HTTP/1.1 404"));
-    assert!(ask(address, "wait=1s", "*/*").await.starts_with("HTTP/1.1 400"));
+    assert!(
+        ask(address, "upstream=one", "text/plain")
+            .await
+            .ends_with("\r\n\r\n192.0.2.1\n")
+    );
+    assert!(
+        ask(address, "upstream=two", "*/*")
+            .await
+            .starts_with("HTTP/1.1 404")
+    );
+    assert!(
+        ask(address, "wait=1s", "*/*")
+            .await
+            .starts_with("HTTP/1.1 400")
+    );
 }
 
 #[tokio::test]
@@ -59,19 +79,36 @@ async fn a_long_poll_ends_on_change_or_timeout() {
     let (address, _stop) = serve(&endpoint).await;
     endpoint.publish(&name("one"), "192.0.2.1");
     let begun = Instant::now();
-    let same = ask(address, "upstream=one&after=192.0.2.1&wait=300ms", "text/plain").await;
-    assert!(same.ends_with("192.0.2.1\n") && begun.elapsed() >= Duration::from_millis(300), "{same}");
+    let same = ask(
+        address,
+        "upstream=one&after=192.0.2.1&wait=300ms",
+        "text/plain",
+    )
+    .await;
+    assert!(
+        same.ends_with("192.0.2.1\n") && begun.elapsed() >= Duration::from_millis(300),
+        "{same}"
+    );
 
     let query = "upstream=one&after=192.0.2.1&wait=60s&announces=192.0.2.1";
     let waiting = tokio::spawn(async move { ask(address, query, "text/plain").await });
     // The report is recorded when the request arrives, before the response is sent.
     let mut reports = endpoint.reports();
-    let heard = timeout(SOON, reports.wait_for(|reports| !reports.is_empty())).await.unwrap().unwrap();
+    let heard = timeout(SOON, reports.wait_for(|reports| !reports.is_empty()))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(heard[&name("one")].announces(), Some("192.0.2.1"));
     drop(heard);
     assert!(!waiting.is_finished());
     endpoint.publish(&name("one"), "203.0.113.10");
-    assert!(timeout(SOON, waiting).await.unwrap().unwrap().ends_with("203.0.113.10\n"));
+    assert!(
+        timeout(SOON, waiting)
+            .await
+            .unwrap()
+            .unwrap()
+            .ends_with("203.0.113.10\n")
+    );
 }
 
 #[tokio::test]
@@ -89,7 +126,10 @@ async fn connections_are_limited() {
             let mut more = TcpStream::connect(address).await.unwrap();
             let mut byte = [0];
             let read = tokio::io::AsyncReadExt::read(&mut more, &mut byte);
-            if matches!(timeout(Duration::from_millis(200), read).await, Ok(Ok(0) | Err(_))) {
+            if matches!(
+                timeout(Duration::from_millis(200), read).await,
+                Ok(Ok(0) | Err(_))
+            ) {
                 return;
             }
             idle.push(more);
@@ -100,8 +140,9 @@ async fn connections_are_limited() {
     let served = async {
         loop {
             let mut stream = TcpStream::connect(address).await.unwrap();
-            let request =
-                format!("GET {ANNOUNCED_PATH}?upstream=one HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
+            let request = format!(
+                "GET {ANNOUNCED_PATH}?upstream=one HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"
+            );
             drop(tokio::io::AsyncWriteExt::write_all(&mut stream, request.as_bytes()).await);
             let mut answer = Vec::new();
             drop(tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut answer).await);

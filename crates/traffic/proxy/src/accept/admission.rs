@@ -87,17 +87,31 @@ impl Admission {
         allows_overload_response: bool,
     ) -> Option<ConnectionPermit> {
         let allowed = limits.connections_max;
-        self.max.store(allowed.min(self.descriptors.connections_max()), Ordering::Relaxed);
+        self.max.store(
+            allowed.min(self.descriptors.connections_max()),
+            Ordering::Relaxed,
+        );
         let max = allowed.min(self.descriptors.connections_beside(self.streams.open()));
         let enough = self.descriptors.leaves_reserve(stream);
         let peer = peer.to_canonical();
         let by_specification = enough && max == allowed;
-        let free = enough.then(|| self.connections.take(max, || Some(ClientKey::of(peer)))).flatten();
+        let free = enough
+            .then(|| self.connections.take(max, || Some(ClientKey::of(peer))))
+            .flatten();
         let taken = free.or_else(|| {
-            let is_proxy =
-                limits.trusted_proxies.iter().chain(&limits.proxy_protocol_from).any(|it| it.contains(peer));
+            let is_proxy = limits
+                .trusted_proxies
+                .iter()
+                .chain(&limits.proxy_protocol_from)
+                .any(|it| it.contains(peer));
             self.record_full(&self.connections, by_specification);
-            let (applicant, is_node) = (Applicant { key: ClientKey::of(peer), is_proxy }, self.is_node(peer));
+            let (applicant, is_node) = (
+                Applicant {
+                    key: ClientKey::of(peer),
+                    is_proxy,
+                },
+                self.is_node(peer),
+            );
             self.connections.take_provisional(
                 applicant,
                 is_node,
@@ -108,11 +122,17 @@ impl Admission {
         let is_for_rejection = taken.is_none();
         let share = taken.or_else(|| {
             self.refused(allowed, by_specification);
-            allows_overload_response
-                .then(|| self.goodbyes.take(self.descriptors.overload_responses_max(), || None))?
+            allows_overload_response.then(|| {
+                self.goodbyes
+                    .take(self.descriptors.overload_responses_max(), || None)
+            })?
         })?;
         core.fetch_add(1, Ordering::AcqRel);
-        Some(ConnectionPermit { core: Arc::clone(core), share, is_for_rejection })
+        Some(ConnectionPermit {
+            core: Arc::clone(core),
+            share,
+            is_for_rejection,
+        })
     }
 
     /// Acquires a permit for an HTTP/2 request. The limit equals the connection limit.
@@ -122,8 +142,16 @@ impl Admission {
         self.streams.take(max, || Some(client())).or_else(|| {
             let by_specification = max == allowed && max < self.descriptors.connections_max();
             self.record_full(&self.streams, by_specification);
-            let applicant = Applicant { key: client(), is_proxy: false };
-            let permit = self.streams.take_provisional(applicant, false, max, self.descriptors.leaving_max());
+            let applicant = Applicant {
+                key: client(),
+                is_proxy: false,
+            };
+            let permit = self.streams.take_provisional(
+                applicant,
+                false,
+                max,
+                self.descriptors.leaving_max(),
+            );
             permit.filter(|permit| self.confirm(permit))
         })
     }
@@ -135,12 +163,18 @@ impl Admission {
             return true;
         }
         let has_evicted = permit.confirm(self.descriptors.leaving_max());
-        has_evicted.inspect(|has_evicted| evictions().increment((*has_evicted).into())).is_some()
+        has_evicted
+            .inspect(|has_evicted| evictions().increment((*has_evicted).into()))
+            .is_some()
     }
 
     #[cold]
     fn record_full(&self, share: &FairShare, by_specification: bool) {
-        let limit = if by_specification { Limit::Connections } else { Limit::Descriptors };
+        let limit = if by_specification {
+            Limit::Connections
+        } else {
+            Limit::Descriptors
+        };
         self.overload.record(limit, || share.dominant());
     }
 
@@ -173,7 +207,12 @@ impl Admission {
     }
 
     fn refused(&self, allowed: u32, by_specification: bool) {
-        refusals(if by_specification { BY_SPECIFICATION } else { BY_DESCRIPTORS }).increment(1);
+        refusals(if by_specification {
+            BY_SPECIFICATION
+        } else {
+            BY_DESCRIPTORS
+        })
+        .increment(1);
         if !self.full.should_log() {
             return;
         }
@@ -185,7 +224,11 @@ impl Admission {
             );
         } else {
             let advice = self.descriptors.shortage(allowed).unwrap_or_default();
-            tracing::warn!(open, advice, "no descriptors left for clients: rejecting new connections");
+            tracing::warn!(
+                open,
+                advice,
+                "no descriptors left for clients: rejecting new connections"
+            );
         }
     }
 
@@ -221,12 +264,22 @@ pub(crate) struct LogThrottle {
 
 impl LogThrottle {
     pub(crate) fn new() -> Self {
-        Self { born: Instant::now(), next: AtomicU64::new(0) }
+        Self {
+            born: Instant::now(),
+            next: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn should_log(&self) -> bool {
-        let (now, next) = (self.born.elapsed().as_secs(), self.next.load(Ordering::Relaxed));
+        let (now, next) = (
+            self.born.elapsed().as_secs(),
+            self.next.load(Ordering::Relaxed),
+        );
         let later = now + WARN_EVERY;
-        now >= next && self.next.compare_exchange(next, later, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        now >= next
+            && self
+                .next
+                .compare_exchange(next, later, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
     }
 }

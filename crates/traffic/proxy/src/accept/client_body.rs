@@ -28,14 +28,20 @@ pub(crate) enum ClientBody {
 
 impl ClientBody {
     /// Wraps the body of an HTTP/2 request.
-    pub(crate) fn wrap_http2(request: Request<RecvStream>, buffers: &StreamBuffers) -> Request<Self> {
+    pub(crate) fn wrap_http2(
+        request: Request<RecvStream>,
+        buffers: &StreamBuffers,
+    ) -> Request<Self> {
         let length = request.headers().get(header::CONTENT_LENGTH);
         let left = length.and_then(|length| length.to_str().ok()?.parse().ok());
         request.map(|stream| {
             if stream.is_end_stream() {
                 Self::Empty
             } else {
-                Self::Http2 { stream: buffers.upload(stream), left }
+                Self::Http2 {
+                    stream: buffers.upload(stream),
+                    left,
+                }
             }
         })
     }
@@ -43,7 +49,11 @@ impl ClientBody {
 
 /// Separates invalid chunks from a connection that ended early.
 fn classify(error: hyper::Error) -> BodyError {
-    match error.source().and_then(|source| source.downcast_ref::<io::Error>()).map(io::Error::kind) {
+    match error
+        .source()
+        .and_then(|source| source.downcast_ref::<io::Error>())
+        .map(io::Error::kind)
+    {
         Some(io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData) => BodyError::Malformed,
         _ => BodyError::Broken(Box::new(error)),
     }
@@ -63,7 +73,10 @@ impl Body for ClientBody {
             Self::Empty => return Poll::Ready(None),
         };
         let frame = ready!(stream.borrow_mut().poll_frame(cx));
-        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+        if let Some(data) = frame
+            .as_ref()
+            .and_then(|frame| frame.as_ref().ok()?.data_ref())
+        {
             *left = left.map(|left| left.saturating_sub(data.len() as u64));
         }
         Poll::Ready(frame).map_err(|error| BodyError::Broken(Box::new(error)))

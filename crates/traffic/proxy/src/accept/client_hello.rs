@@ -24,7 +24,9 @@ pub(crate) struct Hello {
 pub(crate) enum HelloError {
     #[error("the client has left")]
     Left,
-    #[error("the client does not begin with TLS; give its protocol a port that is not in `tls_ports`")]
+    #[error(
+        "the client does not begin with TLS; give its protocol a port that is not in `tls_ports`"
+    )]
     NoTls,
     #[error("the ClientHello is larger than 32 KiB")]
     TooLarge,
@@ -39,8 +41,11 @@ pub(crate) async fn read(
     client: SocketAddr,
     deadline: Instant,
 ) -> Result<Hello, HelloError> {
-    static LOGS: LazyLock<[LogThrottle; 4]> = LazyLock::new(|| [(); 4].map(|()| LogThrottle::new()));
-    let result = timeout_at(deadline, parse(io)).await.unwrap_or(Err(HelloError::Late));
+    static LOGS: LazyLock<[LogThrottle; 4]> =
+        LazyLock::new(|| [(); 4].map(|()| LogThrottle::new()));
+    let result = timeout_at(deadline, parse(io))
+        .await
+        .unwrap_or(Err(HelloError::Late));
     // Probes and port scans leave without sending data.
     if let Err(error) = result
         && error != HelloError::Left
@@ -56,20 +61,34 @@ pub(crate) async fn read(
 async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
     let (mut acceptor, mut total) = (Acceptor::default(), 0);
     loop {
-        let mut bytes =
-            io.read_ahead().await.ok().filter(|bytes| !bytes.is_empty()).ok_or(HelloError::Left)?;
+        let mut bytes = io
+            .read_ahead()
+            .await
+            .ok()
+            .filter(|bytes| !bytes.is_empty())
+            .ok_or(HelloError::Left)?;
         if total == 0 && bytes[0] != HANDSHAKE {
             return Err(HelloError::NoTls);
         }
         while !bytes.is_empty() {
-            total += acceptor.read_tls(&mut bytes).map_err(|_| HelloError::TooLarge)?;
+            total += acceptor
+                .read_tls(&mut bytes)
+                .map_err(|_| HelloError::TooLarge)?;
             match acceptor.accept() {
                 Ok(None) if total > BYTES_MAX => return Err(HelloError::TooLarge),
                 Ok(None) => {}
                 Ok(Some(accepted)) => {
                     let hello = accepted.client_hello();
-                    let protocols = hello.alpn().into_iter().flatten().map(<[u8]>::to_vec).collect();
-                    return Ok(Hello { server_name: hello.server_name().map(str::to_owned), protocols });
+                    let protocols = hello
+                        .alpn()
+                        .into_iter()
+                        .flatten()
+                        .map(<[u8]>::to_vec)
+                        .collect();
+                    return Ok(Hello {
+                        server_name: hello.server_name().map(str::to_owned),
+                        protocols,
+                    });
                 }
                 // An upstream may understand it. Otherwise the handshake fails with the right alert.
                 Err(_) => return Ok(Hello::default()),

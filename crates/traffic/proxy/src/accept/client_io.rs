@@ -83,7 +83,8 @@ impl ClientTimeouts {
     }
 
     fn set(&self, kind: u64, at: Duration) {
-        self.since.store((at.as_millis() as u64) << 2 | kind, Ordering::Relaxed);
+        self.since
+            .store((at.as_millis() as u64) << 2 | kind, Ordering::Relaxed);
     }
 
     /// Records that a complete request head has arrived.
@@ -101,13 +102,17 @@ impl ClientTimeouts {
 
     /// Whether a response is running whose head can no longer ask the client to reconnect.
     pub(crate) fn is_responding(&self) -> bool {
-        self.since.load(Ordering::Relaxed) & 3 == KIND_BUSY && self.has_response.load(Ordering::Relaxed)
+        self.since.load(Ordering::Relaxed) & 3 == KIND_BUSY
+            && self.has_response.load(Ordering::Relaxed)
     }
 
     /// Records that a response has been sent.
     pub(crate) fn idle(&self, at: Instant) {
         if self.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.memory.state.has_request.store(false, Ordering::Relaxed);
+            self.memory
+                .state
+                .has_request
+                .store(false, Ordering::Relaxed);
             self.set(KIND_IDLE, at.saturating_duration_since(self.born));
         }
     }
@@ -115,7 +120,8 @@ impl ClientTimeouts {
     /// Records that the connection uses HTTP/2.
     pub(crate) fn set_framed(&self) {
         self.is_framed.store(true, Ordering::Relaxed);
-        self.unflushed.store(HTTP2_UNFLUSHED_BYTES, Ordering::Relaxed);
+        self.unflushed
+            .store(HTTP2_UNFLUSHED_BYTES, Ordering::Relaxed);
     }
 
     /// Starts the head timeout on an idle connection. `at` is evaluated lazily, because a tunnel reads constantly.
@@ -138,21 +144,28 @@ impl ClientTimeouts {
 
     /// Sets how long writes of the response may block.
     pub(crate) fn set_stall(&self, limit: Duration) {
-        self.stall.store(limit.as_millis() as u64, Ordering::Relaxed);
+        self.stall
+            .store(limit.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Returns the age of the connection, if the proxy has sent anything on it.
     pub(crate) fn age_if_written(&self) -> Option<Duration> {
-        self.has_written.load(Ordering::Relaxed).then(|| self.born.elapsed())
+        self.has_written
+            .load(Ordering::Relaxed)
+            .then(|| self.born.elapsed())
     }
 
     fn wrote(&self, stalls: bool) {
         self.has_written.store(true, Ordering::Relaxed);
-        self.memory.state.is_stalled.store(stalls, Ordering::Relaxed);
+        self.memory
+            .state
+            .is_stalled
+            .store(stalls, Ordering::Relaxed);
         if !stalls {
             self.stalled_since.store(FLOWING, Ordering::Relaxed);
         } else if !self.is_stalled() {
-            self.stalled_since.store(self.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+            self.stalled_since
+                .store(self.born.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
     }
 
@@ -162,7 +175,8 @@ impl ClientTimeouts {
     }
 
     pub(crate) fn has_expired(&self) -> bool {
-        self.deadline().is_some_and(|over| self.born.elapsed() >= over)
+        self.deadline()
+            .is_some_and(|over| self.born.elapsed() >= over)
     }
 
     /// Returns the time of the next check: the current deadline, or the earliest deadline that could be set meanwhile.
@@ -237,7 +251,8 @@ impl ClientIo {
     pub(crate) async fn read_ahead(&mut self) -> io::Result<&[u8]> {
         let known = self.unread.len();
         poll_fn(|cx| {
-            self.socket.poll(|stream| read_some(cx, stream.get_mut(), &mut self.unread, None, None))
+            self.socket
+                .poll(|stream| read_some(cx, stream.get_mut(), &mut self.unread, None, None))
         })
         .await?;
         Ok(&self.unread[known..])
@@ -254,14 +269,18 @@ impl ClientIo {
         if self.group.holds() {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the lease for this address has ended"))
+        Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the lease for this address has ended",
+        ))
     }
 }
 
 impl Drop for ClientIo {
     /// Resets the connection if the lease is lost or the client has stalled, so that the kernel discards unsent data.
     fn drop(&mut self) {
-        let silenced = !self.group.holds() || self.group.phase() == Phase::Closed(CloseMode::Involuntary);
+        let silenced =
+            !self.group.holds() || self.group.phase() == Phase::Closed(CloseMode::Involuntary);
         self.socket.close(silenced || self.waiting.is_stalled());
     }
 }
@@ -288,7 +307,11 @@ impl AsyncRead for ClientIo {
 }
 
 impl AsyncWrite for ClientIo {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.check()?;
         let written = self.socket.poll(|stream| stream.poll_write(cx, buf));
         self.wrote(written.is_pending());
@@ -303,7 +326,10 @@ impl AsyncWrite for ClientIo {
         // A handover cannot bind a closed socket, so a slow client would lose the data that the kernel still has.
         while self.group.is_in_handover() && self.socket.is_unbound() {
             std::task::ready!(
-                self.bind_poll.get_or_insert_with(|| Box::pin(sleep(BIND_POLL))).as_mut().poll(cx)
+                self.bind_poll
+                    .get_or_insert_with(|| Box::pin(sleep(BIND_POLL)))
+                    .as_mut()
+                    .poll(cx)
             );
             self.bind_poll = None;
         }
@@ -324,7 +350,9 @@ impl AsyncWrite for ClientIo {
                 length += buf.len();
             } else {
                 self.check()?;
-                let written = self.socket.poll(|stream| stream.poll_write_vectored(cx, bufs));
+                let written = self
+                    .socket
+                    .poll(|stream| stream.poll_write_vectored(cx, bufs));
                 self.wrote(written.is_pending());
                 return written;
             }
@@ -349,7 +377,13 @@ mod tests {
         let (accepted, limit) = (listener.accept().unwrap().0, Duration::from_mins(1));
         accepted.set_nonblocking(true).unwrap();
         (
-            ClientIo::new(TcpStream::from_std(accepted).unwrap(), Arc::clone(group), limit, limit, limit),
+            ClientIo::new(
+                TcpStream::from_std(accepted).unwrap(),
+                Arc::clone(group),
+                limit,
+                limit,
+                limit,
+            ),
             client,
         )
     }
@@ -363,21 +397,32 @@ mod tests {
                 group.unbound_sockets();
             }
             let socket = io.socket.clone();
-            let closing = tokio::spawn(async move { io.shutdown().await.map(|()| began.elapsed()) });
+            let closing =
+                tokio::spawn(async move { io.shutdown().await.map(|()| began.elapsed()) });
             sleep(Duration::from_millis(18)).await;
             after_18_ms(&socket, &group);
             closing.await.unwrap().unwrap().as_millis()
         };
         assert_eq!(delay_ms(false, |_, _| {}).await, 0);
-        assert_eq!(delay_ms(true, |socket, _| assert!(socket.bind(|_| Ok(())).unwrap())).await, 20);
-        assert_eq!(delay_ms(true, |_, group| group.set_phase(Phase::Closed(CloseMode::Planned))).await, 20);
+        assert_eq!(
+            delay_ms(true, |socket, _| assert!(socket.bind(|_| Ok(())).unwrap())).await,
+            20
+        );
+        assert_eq!(
+            delay_ms(true, |_, group| group
+                .set_phase(Phase::Closed(CloseMode::Planned)))
+            .await,
+            20
+        );
         assert_eq!(delay_ms(true, |_, _| {}).await, 1_000);
     }
 
     #[tokio::test]
     async fn a_reset_connection_is_not_kept_and_does_not_delay_a_handover() {
         let (mut io, client) = connect(&Group::new(None));
-        socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
+        socket2::SockRef::from(&client)
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
         drop(client);
         io.read_u8().await.unwrap_err();
         assert!(!io.socket.bind(|_| Ok(())).unwrap() && !io.socket.is_unbound());
@@ -387,7 +432,8 @@ mod tests {
     async fn a_head_and_an_idle_connection_have_limits_of_their_own() {
         let at = Duration::from_secs;
         let waiting = ClientTimeouts::new(at(10), at(75), at(5));
-        let is_over = |waiting: &ClientTimeouts, now| waiting.deadline().is_some_and(|over| at(now) >= over);
+        let is_over =
+            |waiting: &ClientTimeouts, now| waiting.deadline().is_some_and(|over| at(now) >= over);
         assert!(!is_over(&waiting, 9));
         assert!(is_over(&waiting, 10), "a new connection must send a head");
         waiting.set(KIND_BUSY, at(10));
@@ -424,13 +470,20 @@ mod tests {
         waiting.busy(Instant::now());
         waiting.set_stall(at(5));
         assert_eq!(waiting.deadline(), None, "a request takes its time");
-        assert!(waiting.next_check() <= Instant::now() + at(3), "a shorter stall may begin immediately");
+        assert!(
+            waiting.next_check() <= Instant::now() + at(3),
+            "a shorter stall may begin immediately"
+        );
         waiting.wrote(true);
         let over = waiting.deadline().unwrap();
         assert!(over <= waiting.born.elapsed() + at(5));
         waiting.stalled_since.store(0, Ordering::Relaxed);
         waiting.wrote(true);
-        assert_eq!(waiting.deadline(), Some(at(5)), "the next refusal begins no period");
+        assert_eq!(
+            waiting.deadline(),
+            Some(at(5)),
+            "the next refusal begins no period"
+        );
         waiting.wrote(false);
         assert_eq!(waiting.deadline(), None);
     }

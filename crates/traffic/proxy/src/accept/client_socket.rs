@@ -23,7 +23,11 @@ struct OpenSocket {
 
 impl ClientSocket {
     pub(crate) fn new(stream: TcpStream, group: Arc<Group>) -> Self {
-        Self(Arc::new(Mutex::new(Some(OpenSocket { bound: None, stream, group }))))
+        Self(Arc::new(Mutex::new(Some(OpenSocket {
+            bound: None,
+            stream,
+            group,
+        }))))
     }
 
     pub(crate) fn poll<T>(
@@ -49,14 +53,20 @@ impl ClientSocket {
     }
 
     pub(crate) fn is_unbound(&self) -> bool {
-        self.0.lock().as_ref().is_some_and(|open| open.bound.is_none())
+        self.0
+            .lock()
+            .as_ref()
+            .is_some_and(|open| open.bound.is_none())
     }
 
     /// Calls `bind` with the socket, which then counts as bound. Returns false if it has closed, or was reset.
     pub fn bind(&self, bind: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>) -> io::Result<bool> {
-        let Some(open) = &mut *self.0.lock() else { return Ok(false) };
+        let Some(open) = &mut *self.0.lock() else {
+            return Ok(false);
+        };
         bind(open.stream.as_fd())?;
-        open.bound.get_or_insert_with(|| open.group.count(CounterKind::BoundSocket));
+        open.bound
+            .get_or_insert_with(|| open.group.count(CounterKind::BoundSocket));
         Ok(open.stream.peer_addr().is_ok())
     }
 

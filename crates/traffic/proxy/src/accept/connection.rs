@@ -57,7 +57,10 @@ pub(crate) async fn serve(
 async fn serve_admitted(
     core: Rc<Core>,
     stream: TcpStream,
-    ends @ Endpoints { client: peer, server: local }: Endpoints,
+    ends @ Endpoints {
+        client: peer,
+        server: local,
+    }: Endpoints,
     role: PortRole,
     group: Arc<Group>,
     place: &Rc<ConnectionGuard>,
@@ -66,23 +69,44 @@ async fn serve_admitted(
     let (limits, stall_min) = (table.limits.clone(), table.silence_min);
     drop(table); // a connection must not keep an old table alive
     let (head_timeout, idle_timeout) = (limits.head_timeout.0, limits.keep_alive_timeout.0);
-    let io = ClientIo::new(stream, Arc::clone(&group), head_timeout, idle_timeout, stall_min);
+    let io = ClientIo::new(
+        stream,
+        Arc::clone(&group),
+        head_timeout,
+        idle_timeout,
+        stall_min,
+    );
     if group.authority.is_some() {
-        group.register(FloatingSocket { socket: io.socket.clone(), client: peer, server: local });
+        group.register(FloatingSocket {
+            socket: io.socket.clone(),
+            client: peer,
+            server: local,
+        });
     }
     let waiting = Arc::clone(&io.waiting);
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
     let deadline = Instant::now() + head_timeout;
     // Boxed, so that the handshake state is not kept for the whole connection.
-    let greeting = Box::pin(handshake(&core, io, ends, role, &limits.proxy_protocol_from, deadline));
+    let greeting = Box::pin(handshake(
+        &core,
+        io,
+        ends,
+        role,
+        &limits.proxy_protocol_from,
+        deadline,
+    ));
     let negotiated = tokio::select! {
         biased;
         negotiated = timeout_at(deadline, greeting) => negotiated,
         () = is_closed(&mut phases) => return,
         () = place.permit.share.revoked() => return,
     };
-    let NegotiatedConnection { edge, client, protocol } = match negotiated {
+    let NegotiatedConnection {
+        edge,
+        client,
+        protocol,
+    } = match negotiated {
         Ok(Ok(negotiated)) => negotiated,
         Ok(Err(error)) => {
             tracing::debug!(%peer, %error, "connection closed before its protocol began");
@@ -94,7 +118,9 @@ async fn serve_admitted(
     if client != peer {
         place.permit.share.assign(ClientKey::of(client.ip()));
     }
-    waiting.memory.assign(&core.admission, ClientKey::of(client.ip()), &limits);
+    waiting
+        .memory
+        .assign(&core.admission, ClientKey::of(client.ip()), &limits);
     let context = Rc::new(Context {
         client,
         address: headers::address(client.ip().to_canonical()),
@@ -123,8 +149,9 @@ async fn serve_admitted(
         ))
         .await;
     } else {
-        let service =
-            service_fn(|request: Request<Incoming>| answer(&core, &context, request.map(ClientBody::Http1)));
+        let service = service_fn(|request: Request<Incoming>| {
+            answer(&core, &context, request.map(ClientBody::Http1))
+        });
         let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
         let io = Http1ClientIo::new(edge, Arc::clone(&waiting), buffer_bytes);
         let connection = http1::Builder::new()
@@ -206,7 +233,10 @@ async fn drive<C: Future>(
             }
             Event::Phase(Phase::Kept) => {
                 // A later response asks for the close itself. hyper's shutdown would spoil an upgrade.
-                if leaves == ShutdownPolicy::WhenDraining || waiting.is_idle() || waiting.is_responding() {
+                if leaves == ShutdownPolicy::WhenDraining
+                    || waiting.is_idle()
+                    || waiting.is_responding()
+                {
                     leave(connection.as_mut());
                 }
             }
@@ -237,7 +267,10 @@ async fn drive<C: Future>(
 }
 
 /// Gives a connection a short time to end gracefully, unless it is cut off first.
-async fn finish_gracefully<C: Future>(connection: Pin<&mut C>, phases: &mut watch::Receiver<Phase>) {
+async fn finish_gracefully<C: Future>(
+    connection: Pin<&mut C>,
+    phases: &mut watch::Receiver<Phase>,
+) {
     tokio::select! {
         biased;
         _ = timeout(LAST_BYTES, connection) => {}

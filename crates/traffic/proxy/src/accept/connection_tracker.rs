@@ -43,7 +43,11 @@ impl ConnectionTracker {
         ends: ConnectionEndpoints,
         group: &Arc<Group>,
     ) -> Option<TrackedConnection> {
-        let noted = TrackedConnection { all: Arc::clone(self), group: Arc::clone(group), ends };
+        let noted = TrackedConnection {
+            all: Arc::clone(self),
+            group: Arc::clone(group),
+            ends,
+        };
         noted.record(true).then_some(noted)
     }
 
@@ -51,11 +55,13 @@ impl ConnectionTracker {
     pub(crate) fn take(&self) -> Vec<ConnectionChanges> {
         let changes = std::mem::take(&mut *self.changes());
         let of_ip = |(ip, tokens): (FloatingIpName, BTreeMap<Token, _>)| {
-            tokens.into_iter().map(move |(token, connections)| ConnectionChanges {
-                ip: ip.clone(),
-                token,
-                connections,
-            })
+            tokens
+                .into_iter()
+                .map(move |(token, connections)| ConnectionChanges {
+                    ip: ip.clone(),
+                    token,
+                    connections,
+                })
         };
         changes.into_iter().flat_map(of_ip).collect()
     }
@@ -67,10 +73,16 @@ impl ConnectionTracker {
 
 impl TrackedConnection {
     fn record(&self, is_open: bool) -> bool {
-        let Some(authority) = &self.group.authority else { return false };
+        let Some(authority) = &self.group.authority else {
+            return false;
+        };
         let (ip, token) = (authority.ip(), authority.token());
         let mut changes = self.all.changes();
-        let connections = changes.entry(ip.clone()).or_default().entry(token).or_default();
+        let connections = changes
+            .entry(ip.clone())
+            .or_default()
+            .entry(token)
+            .or_default();
         // An open and a close between two polls cancel out.
         if connections.get(&self.ends) == Some(&!is_open) {
             connections.remove(&self.ends);
@@ -127,7 +139,12 @@ mod tests {
             let ip = FloatingIpName::new("public").unwrap();
             let authority = Arc::new(FakeLease(ip, true.into()));
             let group = Group::new(Some(Arc::clone(&authority) as Arc<dyn LeaseCheck>));
-            Self { last_port: Cell::new(0), all: Arc::default(), authority, group }
+            Self {
+                last_port: Cell::new(0),
+                all: Arc::default(),
+                authority,
+                group,
+            }
         }
 
         /// Accepts a connection and returns its guard and endpoints.
@@ -139,8 +156,15 @@ mod tests {
 
         fn changed(&self) -> BTreeMap<ConnectionEndpoints, bool> {
             let changed = self.all.take();
-            assert!(changed.iter().all(|one| (one.ip.as_str(), one.token) == ("public", Token::new(1, 7))));
-            changed.into_iter().flat_map(|one| one.connections).collect()
+            assert!(
+                changed
+                    .iter()
+                    .all(|one| (one.ip.as_str(), one.token) == ("public", Token::new(1, 7)))
+            );
+            changed
+                .into_iter()
+                .flat_map(|one| one.connections)
+                .collect()
         }
     }
 
@@ -171,13 +195,25 @@ mod tests {
         fixture.changed();
         fixture.authority.1.store(false, Ordering::Relaxed);
         drop(lost);
-        assert_eq!(fixture.changed(), BTreeMap::new(), "the right to answer is gone");
+        assert_eq!(
+            fixture.changed(),
+            BTreeMap::new(),
+            "the right to answer is gone"
+        );
     }
 
     #[test]
     fn connections_to_own_addresses_are_not_tracked() {
-        let fixture = Fixture { group: Group::new(None), ..Fixture::new() };
-        assert!(fixture.all.track((([198, 51, 100, 9], 1).into(), 443), &fixture.group).is_none());
+        let fixture = Fixture {
+            group: Group::new(None),
+            ..Fixture::new()
+        };
+        assert!(
+            fixture
+                .all
+                .track((([198, 51, 100, 9], 1).into(), 443), &fixture.group)
+                .is_none()
+        );
         assert_eq!(fixture.changed(), BTreeMap::new());
     }
 }

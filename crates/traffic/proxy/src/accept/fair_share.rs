@@ -99,7 +99,10 @@ pub(crate) struct WorkGuard(Arc<Usage>);
 
 impl Usage {
     fn work(&self) -> Work {
-        match (self.running.load(Ordering::SeqCst), self.is_tunnel.load(Ordering::Relaxed)) {
+        match (
+            self.running.load(Ordering::SeqCst),
+            self.is_tunnel.load(Ordering::Relaxed),
+        ) {
             (0, _) => Work::None,
             (_, false) => Work::Request,
             (_, true) => Work::Tunnel,
@@ -129,14 +132,21 @@ impl Holders {
 
     /// At most `leaving_max` revoked permits exceed the limit while they close.
     fn revoke(&mut self, id: u64, leaving_max: u32) -> Option<()> {
-        (self.leaving < leaving_max).then(|| self.remove(id))??.revoked.cancel();
+        (self.leaving < leaving_max)
+            .then(|| self.remove(id))??
+            .revoked
+            .cancel();
         self.leaving += 1;
         Some(())
     }
 
     /// Returns the largest holder, if it has clearly more than the applicant.
     fn larger_than(&self, applicant: Applicant) -> Option<ClientKey> {
-        let own = if applicant.is_proxy { 0 } else { self.confirmed.count(applicant.key) };
+        let own = if applicant.is_proxy {
+            0
+        } else {
+            self.confirmed.count(applicant.key)
+        };
         let (count, largest) = self.confirmed.largest()?;
         (count >= own + own / 4 + LEAD_MIN && largest != applicant.key).then_some(largest)
     }
@@ -177,7 +187,9 @@ impl FairShare {
     /// Counts one more permit if there is room, and returns the former count.
     fn count_below(&self, max: u32) -> Option<u32> {
         self.open
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < max).then(|| open + 1))
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| {
+                (open < max).then(|| open + 1)
+            })
             .ok()
     }
 
@@ -200,7 +212,10 @@ impl FairShare {
             is_listed_as_idle: AtomicBool::new(false),
         });
         holders.insert(client, Arc::clone(&usage));
-        SharePermit { share: Arc::clone(self), tracked: Some(usage) }
+        SharePermit {
+            share: Arc::clone(self),
+            tracked: Some(usage),
+        }
     }
 
     /// Takes a free permit.
@@ -210,10 +225,15 @@ impl FairShare {
         client: impl FnOnce() -> Option<ClientKey>,
     ) -> Option<SharePermit> {
         let before = self.count_below(max)?;
-        Some(match (before >= max / UNTRACKED_FRACTION).then(client).flatten() {
-            Some(client) => self.track(&mut self.holders.lock(), client, max, false),
-            None => SharePermit { share: Arc::clone(self), tracked: None },
-        })
+        Some(
+            match (before >= max / UNTRACKED_FRACTION).then(client).flatten() {
+                Some(client) => self.track(&mut self.holders.lock(), client, max, false),
+                None => SharePermit {
+                    share: Arc::clone(self),
+                    tracked: None,
+                },
+            },
+        )
     }
 
     /// Takes one of `reserve` provisional permits, if the applicant is a node or a larger client could give way.
@@ -230,7 +250,10 @@ impl FairShare {
             holders.larger_than(applicant)?;
         }
         if holders.provisional.len() >= reserve as usize {
-            let (_, largest) = holders.provisional.largest().filter(|(_, it)| *it != applicant.key)?;
+            let (_, largest) = holders
+                .provisional
+                .largest()
+                .filter(|(_, it)| *it != applicant.key)?;
             let oldest = holders.provisional.of(largest).next()?;
             holders.revoke(oldest, reserve)?;
         }
@@ -255,7 +278,9 @@ impl SharePermit {
     }
 
     pub(crate) fn is_provisional(&self) -> bool {
-        self.tracked.as_ref().is_some_and(|usage| usage.is_provisional.load(Ordering::Relaxed))
+        self.tracked
+            .as_ref()
+            .is_some_and(|usage| usage.is_provisional.load(Ordering::Relaxed))
     }
 
     /// Makes a provisional permit a real one. Returns whether another had to give way, or `None` if none can.
@@ -264,7 +289,10 @@ impl SharePermit {
         let key = holders.permits.get(&usage.id)?.0;
         let is_full = self.share.count_below(usage.max).is_none();
         if is_full {
-            let victim = holders.victim(Applicant { key, is_proxy: false })?;
+            let victim = holders.victim(Applicant {
+                key,
+                is_proxy: false,
+            })?;
             holders.revoke(victim, leaving_max)?;
             self.share.open.fetch_add(1, Ordering::AcqRel);
         }
@@ -278,7 +306,9 @@ impl SharePermit {
     pub(crate) fn begin(&self, work: Work) -> Option<WorkGuard> {
         let usage = self.tracked.as_ref()?;
         usage.running.fetch_add(1, Ordering::SeqCst);
-        usage.is_tunnel.store(work == Work::Tunnel, Ordering::Relaxed);
+        usage
+            .is_tunnel
+            .store(work == Work::Tunnel, Ordering::Relaxed);
         Some(WorkGuard(Arc::clone(usage)))
     }
 

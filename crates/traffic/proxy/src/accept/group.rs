@@ -101,7 +101,10 @@ impl Group {
     /// Whether traffic is still allowed.
     pub(crate) fn holds(&self) -> bool {
         self.is_detached.load(Ordering::Acquire)
-            || self.authority.as_ref().is_none_or(|authority| authority.holds())
+            || self
+                .authority
+                .as_ref()
+                .is_none_or(|authority| authority.holds())
     }
 
     pub(crate) fn register(&self, socket: FloatingSocket) {
@@ -124,7 +127,9 @@ impl Group {
 
     /// Whether a handover will soon bind every open socket.
     pub(crate) fn is_in_handover(&self) -> bool {
-        self.listed_at.lock().is_some_and(|at| at.elapsed() < HANDOVER_SILENCE)
+        self.listed_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < HANDOVER_SILENCE)
             && !matches!(self.phase(), Phase::Closed(_))
     }
 
@@ -179,7 +184,10 @@ impl Group {
 
     pub(crate) fn count(self: &Arc<Self>, what: CounterKind) -> CountGuard {
         self.counter(what).fetch_add(1, Ordering::AcqRel);
-        CountGuard { group: Arc::clone(self), what }
+        CountGuard {
+            group: Arc::clone(self),
+            what,
+        }
     }
 
     const fn counter(&self, what: CounterKind) -> &AtomicU32 {
@@ -233,7 +241,10 @@ impl Drop for CountGuard {
 /// Waits until a connection that is still starting must close. A planned close allows a short grace period,
 /// because the request may be in transit.
 pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
-    let closed = phases.wait_for(|phase| matches!(phase, Phase::Closed(_))).await.map(|phase| *phase);
+    let closed = phases
+        .wait_for(|phase| matches!(phase, Phase::Closed(_)))
+        .await
+        .map(|phase| *phase);
     match closed {
         Ok(Phase::Closed(CloseMode::Planned)) => {
             tokio::select! {
@@ -249,7 +260,11 @@ pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
 
 /// Waits for an involuntary close, after which not even a close frame may be sent.
 pub(crate) async fn cut_off(phases: &mut watch::Receiver<Phase>) {
-    if phases.wait_for(|phase| *phase == Phase::Closed(CloseMode::Involuntary)).await.is_err() {
+    if phases
+        .wait_for(|phase| *phase == Phase::Closed(CloseMode::Involuntary))
+        .await
+        .is_err()
+    {
         std::future::pending::<()>().await; // the group outlives its connections
     }
 }

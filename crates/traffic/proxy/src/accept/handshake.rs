@@ -7,7 +7,9 @@ use super::listeners::Endpoints;
 use super::port_role::PortRole;
 use super::proxy_protocol::{self, ProxyProtocolError};
 use super::tls::{ACME_TLS, HTTP_2};
-use crate::observe::outcomes::{ABANDONED_AFTER, Outcome, OutcomeCounters, OutcomeKey, OutcomeScope};
+use crate::observe::outcomes::{
+    ABANDONED_AFTER, Outcome, OutcomeCounters, OutcomeKey, OutcomeScope,
+};
 use crate::runtime::context::Core;
 use rustls::HandshakeKind;
 use std::io;
@@ -65,21 +67,43 @@ pub(crate) enum HandshakeError {
 pub(crate) async fn handshake(
     core: &Core,
     mut io: ClientIo,
-    Endpoints { client: peer, server }: Endpoints,
+    Endpoints {
+        client: peer,
+        server,
+    }: Endpoints,
     role: PortRole,
     balancers: &[Cidr],
     deadline: Instant,
 ) -> Result<NegotiatedConnection, HandshakeError> {
     let mut client = peer;
-    if balancers.iter().any(|prefix| prefix.contains(peer.ip().to_canonical())) {
-        let named = proxy_protocol::read(&mut io).await.inspect_err(|_| count_failure("proxy_protocol"))?;
+    if balancers
+        .iter()
+        .any(|prefix| prefix.contains(peer.ip().to_canonical()))
+    {
+        let named = proxy_protocol::read(&mut io)
+            .await
+            .inspect_err(|_| count_failure("proxy_protocol"))?;
         client = named.unwrap_or(peer);
     }
-    let http = |is_http2| if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
+    let http = |is_http2| {
+        if is_http2 {
+            Protocol::Http2
+        } else {
+            Protocol::Http1
+        }
+    };
     let hello = match role {
         PortRole::Http => {
-            let protocol = http(io.begins_with(HTTP_2_PREFACE).await.map_err(HandshakeError::Read)?);
-            return Ok(NegotiatedConnection { edge: ClientStream::Left(io), client, protocol });
+            let protocol = http(
+                io.begins_with(HTTP_2_PREFACE)
+                    .await
+                    .map_err(HandshakeError::Read)?,
+            );
+            return Ok(NegotiatedConnection {
+                edge: ClientStream::Left(io),
+                client,
+                protocol,
+            });
         }
         PortRole::Https => None,
         PortRole::Tcp if core.admission.is_node(peer.ip()) && closes_at_once(&mut io).await => {
@@ -88,8 +112,11 @@ pub(crate) async fn handshake(
         PortRole::Tcp => Some(Hello::default()),
         PortRole::SharedTls => Some(client_hello::read(&mut io, client, deadline).await?),
     };
-    let route =
-        hello.and_then(|hello| Some(Arc::clone(&core.table().tcp_route(server.port(), &hello)?.spec)));
+    let route = hello.and_then(|hello| {
+        Some(Arc::clone(
+            &core.table().tcp_route(server.port(), &hello)?.spec,
+        ))
+    });
     let (edge, protocol) = match route {
         None if role == PortRole::Tcp => return Err(HandshakeError::NoRoute),
         None => {
@@ -98,17 +125,32 @@ pub(crate) async fn handshake(
             (ClientStream::Right(stream), protocol)
         }
         Some(route) if route.tls == Some(TlsMode::Terminate) => {
-            let stream = accept_tls(io, client, &core.tls.acceptor_for(&route.alpn), &core.outcomes).await?;
-            (ClientStream::Right(stream), Protocol::Tcp(route.name.clone()))
+            let stream = accept_tls(
+                io,
+                client,
+                &core.tls.acceptor_for(&route.alpn),
+                &core.outcomes,
+            )
+            .await?;
+            (
+                ClientStream::Right(stream),
+                Protocol::Tcp(route.name.clone()),
+            )
         }
         Some(route) => (ClientStream::Left(io), Protocol::Tcp(route.name.clone())),
     };
-    Ok(NegotiatedConnection { edge, client, protocol })
+    Ok(NegotiatedConnection {
+        edge,
+        client,
+        protocol,
+    })
 }
 
 /// Recognises the probes of a port. They must not reach an upstream: MySQL blocks a host after many empty connections.
 async fn closes_at_once(io: &mut ClientIo) -> bool {
-    timeout(PROBE_CLOSE, io.read_ahead()).await.is_ok_and(|read| read.ok().is_none_or(<[u8]>::is_empty))
+    timeout(PROBE_CLOSE, io.read_ahead())
+        .await
+        .is_ok_and(|read| read.ok().is_none_or(<[u8]>::is_empty))
 }
 
 async fn accept_tls(
@@ -117,11 +159,22 @@ async fn accept_tls(
     acceptor: &TlsAcceptor,
     outcomes: &OutcomeCounters,
 ) -> Result<Box<TlsStream<ClientIo>>, HandshakeError> {
-    let key = OutcomeKey { scope: OutcomeScope::Handshakes, client: client.ip().to_canonical() };
-    let mut stall = StallGuard { outcomes, key, connection: Some(Arc::clone(&io.waiting)) };
+    let key = OutcomeKey {
+        scope: OutcomeScope::Handshakes,
+        client: client.ip().to_canonical(),
+    };
+    let mut stall = StallGuard {
+        outcomes,
+        key,
+        connection: Some(Arc::clone(&io.waiting)),
+    };
     let accepted = acceptor.accept(io).await;
     // A protocol error or an alert is a scanner's usual result.
-    if accepted.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData) {
+    if accepted
+        .as_ref()
+        .err()
+        .is_none_or(|error| error.kind() == io::ErrorKind::InvalidData)
+    {
         stall.connection = None;
     }
     let stream = accepted.map_err(|error| {
@@ -133,7 +186,11 @@ async fn accept_tls(
         return Err(HandshakeError::Challenge);
     }
     outcomes.record(key, Outcome::Served);
-    let kind = if session.handshake_kind() == Some(HandshakeKind::Resumed) { "resumed" } else { "full" };
+    let kind = if session.handshake_kind() == Some(HandshakeKind::Resumed) {
+        "resumed"
+    } else {
+        "full"
+    };
     metrics::counter!("twinsite_tls_handshakes_total", "kind" => kind).increment(1);
     Ok(Box::new(stream))
 }
@@ -149,7 +206,10 @@ struct StallGuard<'a> {
 impl Drop for StallGuard<'_> {
     fn drop(&mut self) {
         // The proxy writes only after a `ClientHello`, so a port scan does not count.
-        let age = self.connection.as_ref().and_then(|connection| connection.age_if_written());
+        let age = self
+            .connection
+            .as_ref()
+            .and_then(|connection| connection.age_if_written());
         if age.is_some_and(|age| age >= ABANDONED_AFTER) {
             self.outcomes.record(self.key, Outcome::Late);
         }

@@ -40,7 +40,11 @@ pub(crate) struct Http1ClientIo {
 }
 
 impl Http1ClientIo {
-    pub(crate) fn new(stream: ClientStream, shared: Arc<ClientTimeouts>, buffer_bytes: usize) -> Self {
+    pub(crate) fn new(
+        stream: ClientStream,
+        shared: Arc<ClientTimeouts>,
+        buffer_bytes: usize,
+    ) -> Self {
         Self {
             stream,
             received: 0,
@@ -58,7 +62,11 @@ impl Http1ClientIo {
     /// Returns the stream of an upgraded connection and its unread input, which begins with `buffered`.
     pub(crate) fn into_parts(self, buffered: Bytes) -> (ClientStream, Bytes) {
         self.shared.unflushed.store(0, Ordering::Relaxed);
-        let unread = if self.unread.is_empty() { buffered } else { [buffered, self.unread].concat().into() };
+        let unread = if self.unread.is_empty() {
+            buffered
+        } else {
+            [buffered, self.unread].concat().into()
+        };
         (self.stream, unread)
     }
 
@@ -74,7 +82,11 @@ impl Http1ClientIo {
 }
 
 impl AsyncRead for Http1ClientIo {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let (this, before) = (self.get_mut(), buf.filled().len());
         if this.shared.is_idle() {
             this.received = 0;
@@ -82,7 +94,10 @@ impl AsyncRead for Http1ClientIo {
         }
         let is_body = this.encoder.is_within_body();
         if this.unread.is_empty() {
-            match (buf.remaining() > SLOW_READ_BYTES).then(|| this.shared.memory.read_limit()).flatten() {
+            match (buf.remaining() > SLOW_READ_BYTES)
+                .then(|| this.shared.memory.read_limit())
+                .flatten()
+            {
                 None => ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?,
                 limit => ready!(read_and(cx, &mut this.stream, limit, |_, read| {
                     buf.put_slice(read);
@@ -99,8 +114,12 @@ impl AsyncRead for Http1ClientIo {
         }
         // A head collects in the buffer, and a body passes through it.
         let count = buf.filled().len() - before;
-        this.received =
-            if is_body { this.received.max(count) } else { this.received + count }.min(this.buffer_bytes);
+        this.received = if is_body {
+            this.received.max(count)
+        } else {
+            this.received + count
+        }
+        .min(this.buffer_bytes);
         this.buffer_used = this.buffer_used.max(this.received);
         this.input.raise(INPUT_COPIES * this.received);
         Poll::Ready(Ok(()))
@@ -108,7 +127,11 @@ impl AsyncRead for Http1ClientIo {
 }
 
 impl AsyncWrite for Http1ClientIo {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_unwritten(cx))?;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
@@ -140,7 +163,10 @@ impl AsyncWrite for Http1ClientIo {
         ready!(this.poll_unwritten(cx))?;
         ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
         this.shared.unflushed.store(0, Ordering::Relaxed);
-        this.shared.outbox.is_pending.store(false, Ordering::Relaxed);
+        this.shared
+            .outbox
+            .is_pending
+            .store(false, Ordering::Relaxed);
         cx.waker().wake_by_ref();
         Poll::Ready(Ok(()))
     }
@@ -155,9 +181,10 @@ impl AsyncWrite for Http1ClientIo {
         if this.encoder.is_within_body() {
             let linger = this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER)));
             while linger.as_mut().poll(cx).is_pending()
-                && ready!(read_and(cx, &mut this.stream, None, |_, read| Poll::Ready(Ok(!read.is_empty()))))?
-            {
-            }
+                && ready!(read_and(cx, &mut this.stream, None, |_, read| Poll::Ready(
+                    Ok(!read.is_empty())
+                )))?
+            {}
         }
         Poll::Ready(Ok(()))
     }

@@ -50,7 +50,11 @@ impl LastClients {
 
     /// Whether no other host could send to this client.
     pub(crate) fn is_inner(&self, client: IpAddr) -> bool {
-        self.clients().networks.inner.iter().any(|network| network.contains(client.to_canonical()))
+        self.clients()
+            .networks
+            .inner
+            .iter()
+            .any(|network| network.contains(client.to_canonical()))
     }
 
     /// Records a connection whose handshake has completed.
@@ -60,23 +64,34 @@ impl LastClients {
             return;
         }
         let now = Instant::now();
-        let routed =
-            (!clients.networks.segments.iter().any(|segment| segment.contains(client))).then_some(now);
+        let routed = (!clients
+            .networks
+            .segments
+            .iter()
+            .any(|segment| segment.contains(client)))
+        .then_some(now);
         let arrivals = Arrivals { any: now, routed };
         let Some(ports) = clients.came.get_mut(ip) else {
             clients.came.insert(ip.clone(), [(port, arrivals)].into());
             return;
         };
         let known = ports.entry(port).or_insert(arrivals);
-        *known = Arrivals { any: now, routed: routed.or(known.routed) };
+        *known = Arrivals {
+            any: now,
+            routed: routed.or(known.routed),
+        };
     }
 
     pub(crate) fn ages(&self, ip: &FloatingIpName) -> ClientAges {
         let clients = self.clients();
         let ports = || clients.came.get(ip).into_iter().flatten();
         ClientAges {
-            any: ports().map(|(port, at)| (*port, at.any.elapsed())).collect(),
-            routed: ports().filter_map(|(port, at)| Some((*port, at.routed?.elapsed()))).collect(),
+            any: ports()
+                .map(|(port, at)| (*port, at.any.elapsed()))
+                .collect(),
+            routed: ports()
+                .filter_map(|(port, at)| Some((*port, at.routed?.elapsed())))
+                .collect(),
         }
     }
 
@@ -91,7 +106,10 @@ mod tests {
 
     #[test]
     fn clients_are_told_from_the_cluster_and_by_their_distance() {
-        let (clients, ip) = (LastClients::default(), FloatingIpName::new("public").unwrap());
+        let (clients, ip) = (
+            LastClients::default(),
+            FloatingIpName::new("public").unwrap(),
+        );
         let cluster = ["10.1.0.1".parse().unwrap()].into();
         clients.set_networks(OwnNetworks {
             cluster,

@@ -52,13 +52,21 @@ pub(crate) fn listeners(
     for (_, address) in own {
         drop(listener(*address, false)?);
     }
-    let of_core = |_| own.iter().map(|(scheme, address)| Ok((*scheme, listener(*address, true)?))).collect();
+    let of_core = |_| {
+        own.iter()
+            .map(|(scheme, address)| Ok((*scheme, listener(*address, true)?)))
+            .collect()
+    };
     (0..cores).map(of_core).collect()
 }
 
 pub(crate) fn listener(address: SocketAddr, shared: bool) -> Result<TcpListener, ProxyError> {
     let open = || {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        let socket = Socket::new(
+            Domain::for_address(address),
+            Type::STREAM,
+            Some(Protocol::TCP),
+        )?;
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(shared)?;
         socket.set_nonblocking(true)?;

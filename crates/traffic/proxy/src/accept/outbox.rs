@@ -36,6 +36,10 @@ impl Outbox {
 
     /// Ready once the output has reached the socket. The stream wakes the task then.
     pub(crate) fn poll_flushed(&self) -> Poll<()> {
-        if self.is_pending.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+        if self.is_pending.load(Ordering::Relaxed) {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
     }
 }

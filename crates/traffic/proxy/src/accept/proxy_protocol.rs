@@ -71,15 +71,27 @@ fn source(header: &[u8]) -> Result<Option<SocketAddr>, ProxyProtocolError> {
     Ok(match HeaderResult::parse(header) {
         HeaderResult::V1(Ok(header)) => match header.addresses {
             v1::Addresses::Unknown => None,
-            v1::Addresses::Tcp4(addresses) => at(addresses.source_address.into(), addresses.source_port),
-            v1::Addresses::Tcp6(addresses) => at(addresses.source_address.into(), addresses.source_port),
+            v1::Addresses::Tcp4(addresses) => {
+                at(addresses.source_address.into(), addresses.source_port)
+            }
+            v1::Addresses::Tcp6(addresses) => {
+                at(addresses.source_address.into(), addresses.source_port)
+            }
         },
         HeaderResult::V2(Ok(header)) => match (header.command, header.addresses) {
-            (v2::Command::Local, _) | (_, v2::Addresses::Unspecified | v2::Addresses::Unix(_)) => None,
-            (_, v2::Addresses::IPv4(addresses)) => at(addresses.source_address.into(), addresses.source_port),
-            (_, v2::Addresses::IPv6(addresses)) => at(addresses.source_address.into(), addresses.source_port),
+            (v2::Command::Local, _) | (_, v2::Addresses::Unspecified | v2::Addresses::Unix(_)) => {
+                None
+            }
+            (_, v2::Addresses::IPv4(addresses)) => {
+                at(addresses.source_address.into(), addresses.source_port)
+            }
+            (_, v2::Addresses::IPv6(addresses)) => {
+                at(addresses.source_address.into(), addresses.source_port)
+            }
         },
-        HeaderResult::V1(Err(_)) | HeaderResult::V2(Err(_)) => return Err(ProxyProtocolError::Damaged),
+        HeaderResult::V1(Err(_)) | HeaderResult::V2(Err(_)) => {
+            return Err(ProxyProtocolError::Damaged);
+        }
     })
 }
 
@@ -90,7 +102,9 @@ mod tests {
     use proptest::prelude::*;
 
     fn run(bytes: &[u8]) -> (Result<Option<SocketAddr>, ProxyProtocolError>, Vec<u8>) {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         let mut rest = bytes;
         let found = runtime.block_on(read(&mut rest));
         (found, rest.to_vec())
@@ -103,20 +117,37 @@ mod tests {
 
     #[test]
     fn both_versions_yield_the_client_and_read_no_further() {
-        let ipv4 =
-            [&[192, 0, 2, 7, 192, 0, 2, 1][..], &4_711_u16.to_be_bytes(), &443_u16.to_be_bytes()].concat();
+        let ipv4 = [
+            &[192, 0, 2, 7, 192, 0, 2, 1][..],
+            &4_711_u16.to_be_bytes(),
+            &443_u16.to_be_bytes(),
+        ]
+        .concat();
         for (header, source) in [
-            (b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n".to_vec(), Some("192.0.2.7:4711")),
-            (b"PROXY TCP6 2001:db8::7 2001:db8::1 4711 443\r\n".to_vec(), Some("[2001:db8::7]:4711")),
+            (
+                b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n".to_vec(),
+                Some("192.0.2.7:4711"),
+            ),
+            (
+                b"PROXY TCP6 2001:db8::7 2001:db8::1 4711 443\r\n".to_vec(),
+                Some("[2001:db8::7]:4711"),
+            ),
             (b"PROXY UNKNOWN\r\n".to_vec(), None),
             (b"PROXY UNKNOWN anything at all\r\n".to_vec(), None),
             (v2(0x21, 0x11, &ipv4), Some("192.0.2.7:4711")),
-            (v2(0x21, 0x11, &[&ipv4[..], &[4, 0, 1, 0]].concat()), Some("192.0.2.7:4711")),
+            (
+                v2(0x21, 0x11, &[&ipv4[..], &[4, 0, 1, 0]].concat()),
+                Some("192.0.2.7:4711"),
+            ),
             (v2(0x20, 0x00, &[]), None),
             (v2(0x20, 0x11, &ipv4), None),
         ] {
             let (found, rest) = run(&[&header[..], b"GET / HTTP/1.1\r\n"].concat());
-            assert_eq!(found.unwrap(), source.map(|source| source.parse().unwrap()), "{header:?}");
+            assert_eq!(
+                found.unwrap(),
+                source.map(|source| source.parse().unwrap()),
+                "{header:?}"
+            );
             assert_eq!(rest, b"GET / HTTP/1.1\r\n");
         }
     }
@@ -124,14 +155,26 @@ mod tests {
     #[test]
     fn anything_else_is_refused() {
         let error = |bytes: &[u8]| run(bytes).0.unwrap_err();
-        assert!(matches!(error(b"GET / HTTP/1.1\r\n\r\n"), ProxyProtocolError::Missing));
-        assert!(matches!(error(b"PROXY TCP4 192.0.2.7 x 4711 443\r\n"), ProxyProtocolError::Damaged));
-        assert!(matches!(error(b"PROXY TCP4 192.0.2.7"), ProxyProtocolError::Io(_)));
+        assert!(matches!(
+            error(b"GET / HTTP/1.1\r\n\r\n"),
+            ProxyProtocolError::Missing
+        ));
+        assert!(matches!(
+            error(b"PROXY TCP4 192.0.2.7 x 4711 443\r\n"),
+            ProxyProtocolError::Damaged
+        ));
+        assert!(matches!(
+            error(b"PROXY TCP4 192.0.2.7"),
+            ProxyProtocolError::Io(_)
+        ));
         assert!(matches!(
             error(&[b"PROXY ".as_slice(), &[b'x'; 200]].concat()),
             ProxyProtocolError::TooLong(107)
         ));
-        assert!(matches!(error(&v2(0x21, 0x11, &[1, 2])), ProxyProtocolError::Damaged));
+        assert!(matches!(
+            error(&v2(0x21, 0x11, &[1, 2])),
+            ProxyProtocolError::Damaged
+        ));
         let long = [V2_SIGNATURE, &[0x21, 0x11], &[0xff, 0xff]].concat();
         assert!(matches!(error(&long), ProxyProtocolError::TooLong(_)));
     }

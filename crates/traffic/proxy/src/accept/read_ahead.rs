@@ -54,11 +54,18 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         });
     }
     if let Some(expected) = expected.filter(|expected| read.is_empty() && *expected >= LARGE) {
-        let capacity =
-            if expected >= DOWNLOAD { DOWNLOAD_READ_BYTES } else { READ_BYTES.min(expected as usize) };
+        let capacity = if expected >= DOWNLOAD {
+            DOWNLOAD_READ_BYTES
+        } else {
+            READ_BYTES.min(expected as usize)
+        };
         let mut own = BytesMut::with_capacity(capacity);
         let count = ready!(poll_read_buf(Pin::new(reader), cx, &mut own))?;
-        *read = if is_short(count, capacity) { Bytes::copy_from_slice(&own) } else { own.freeze() };
+        *read = if is_short(count, capacity) {
+            Bytes::copy_from_slice(&own)
+        } else {
+            own.freeze()
+        };
         return Poll::Ready(Ok(count));
     }
     SPARE.with_borrow_mut(|spare| {
@@ -95,7 +102,9 @@ mod tests {
         ] {
             let (sent, mut read) = (vec![7; arrived], Bytes::new());
             let count =
-                poll_fn(|cx| read_some(cx, &mut &sent[..], &mut read, Some(expected), None)).await.unwrap();
+                poll_fn(|cx| read_some(cx, &mut &sent[..], &mut read, Some(expected), None))
+                    .await
+                    .unwrap();
             assert_eq!((count, BytesMut::from(read).capacity()), (kept, kept));
         }
     }
@@ -106,11 +115,17 @@ mod tests {
         for expected in [None, Some(10), Some(sent.len() as u64)] {
             let (mut reader, mut read, mut all) = (&sent[..], Bytes::new(), Vec::new());
             assert_eq!(
-                poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None)).await.unwrap(),
+                poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None))
+                    .await
+                    .unwrap(),
                 READ_BYTES
             );
             all.extend_from_slice(&read.split_to(READ_BYTES - 1));
-            while poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None)).await.unwrap() > 0 {
+            while poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None))
+                .await
+                .unwrap()
+                > 0
+            {
                 all.extend_from_slice(&std::mem::take(&mut read));
             }
             assert_eq!(all, sent);

@@ -5,8 +5,11 @@ use crate::route::client_address::Origin;
 use crate::runtime::context::{Context, Core};
 use http::{HeaderMap, StatusCode, Version};
 
-const STATUSES: [StatusCode; 3] =
-    [StatusCode::BAD_REQUEST, StatusCode::URI_TOO_LONG, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE];
+const STATUSES: [StatusCode; 3] = [
+    StatusCode::BAD_REQUEST,
+    StatusCode::URI_TOO_LONG,
+    StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+];
 
 fn counter(status: StatusCode) -> metrics::Counter {
     metrics::counter!("twinsite_proxy_requests_malformed_total", "status" => status.as_str().to_owned())
@@ -37,14 +40,26 @@ pub(crate) fn record_http1(core: &Core, context: &Context, error: &hyper::Error)
 /// Records an HTTP/2 request that ended with a protocol error. It counts as status 400.
 pub(crate) fn record_http2(core: &Core, context: &Context) {
     let reason = "malformed or oversized HTTP/2 request".to_owned();
-    record(core, context, Version::HTTP_2, StatusCode::BAD_REQUEST, reason);
+    record(
+        core,
+        context,
+        Version::HTTP_2,
+        StatusCode::BAD_REQUEST,
+        reason,
+    );
 }
 
 fn record(core: &Core, context: &Context, version: Version, status: StatusCode, reason: String) {
     counter(status).increment(1);
     core.count(status);
     if let Some(log) = &core.access_log {
-        let origin = Origin::of(context.client.ip(), context.port, context.scheme, &HeaderMap::new(), &[]);
+        let origin = Origin::of(
+            context.client.ip(),
+            context.port,
+            context.scheme,
+            &HeaderMap::new(),
+            &[],
+        );
         let mut record = Record::unparsed(origin, version);
         (record.status, record.error) = (status.as_u16(), Some(reason));
         log.write(&record);

@@ -46,7 +46,9 @@ impl TargetEncoder {
                 Position::Method | Position::Path | Position::Query => {
                     let is_special =
                         |byte: &u8| matches!(byte, b' ' | b'?' | b'"' | b'#' | b'<' | b'>' | b'`');
-                    let Some(offset) = rest.iter().position(is_special) else { break };
+                    let Some(offset) = rest.iter().position(is_special) else {
+                        break;
+                    };
                     at += offset + 1;
                     if self.needs_encoding(rest[offset]) {
                         encoded.extend_from_slice(&bytes[copied..at - 1]);
@@ -57,7 +59,8 @@ impl TargetEncoder {
                     }
                 }
                 Position::Body(left) | Position::Chunk(left) => {
-                    let count = usize::try_from(left).map_or(rest.len(), |left| left.min(rest.len()));
+                    let count =
+                        usize::try_from(left).map_or(rest.len(), |left| left.min(rest.len()));
                     at += count;
                     self.position = match (self.position, left - count as u64) {
                         (Position::Body(_), 0) => self.next_request(),
@@ -76,7 +79,10 @@ impl TargetEncoder {
 
     /// Whether a part of a body is still to come.
     pub(crate) const fn is_within_body(&self) -> bool {
-        matches!(self.position, Position::Body(1..) | Position::ChunkSize | Position::Chunk(_))
+        matches!(
+            self.position,
+            Position::Body(1..) | Position::ChunkSize | Position::Chunk(_)
+        )
     }
 
     /// Consumes a special character of the request line.
@@ -138,7 +144,11 @@ impl TargetEncoder {
 
     fn next_request(&mut self) -> Position {
         (self.length, self.is_chunked) = (0, false);
-        if self.may_upgrade { Position::Opaque } else { Position::Method }
+        if self.may_upgrade {
+            Position::Opaque
+        } else {
+            Position::Method
+        }
     }
 }
 
@@ -179,9 +189,15 @@ mod tests {
             Ok::<_, hyper::Error>(http::Response::new(Empty::<bytes::Bytes>::new()))
         });
         let io = hyper_util::rt::TokioIo::new(tokio::io::join(bytes, tokio::io::sink()));
-        let connection =
-            hyper::server::conn::http1::Builder::new().half_close(true).serve_connection(io, service);
-        drop(tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(connection));
+        let connection = hyper::server::conn::http1::Builder::new()
+            .half_close(true)
+            .serve_connection(io, service);
+        drop(
+            tokio::runtime::Builder::new_current_thread()
+                .build()
+                .unwrap()
+                .block_on(connection),
+        );
         requests.take()
     }
 
@@ -190,10 +206,14 @@ mod tests {
         for before in REQUESTS {
             assert_eq!(parsed(before.as_bytes()).len(), 2, "{before}");
             let sent = format!("{before}GET /<\"`?\"<`#> HTTP/1.1\r\nUpgrade: tcp\r\n\r\nGET /< ");
-            let wanted =
-                format!("{before}GET /%3C\"%60?%22%3C`%23%3E HTTP/1.1\r\nUpgrade: tcp\r\n\r\nGET /< ");
+            let wanted = format!(
+                "{before}GET /%3C\"%60?%22%3C`%23%3E HTTP/1.1\r\nUpgrade: tcp\r\n\r\nGET /< "
+            );
             for piece in 1..=sent.len() {
-                assert_eq!(String::from_utf8(encoded(sent.as_bytes(), piece)).unwrap(), wanted);
+                assert_eq!(
+                    String::from_utf8(encoded(sent.as_bytes(), piece)).unwrap(),
+                    wanted
+                );
             }
         }
     }

@@ -43,14 +43,23 @@ impl Tls {
         let provider = Arc::new(twinsite_connector::crypto_provider());
         let (resolver, tickets) = (Arc::new(Resolver::default()), Tickets::default());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
-        let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-        let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::clone(&resolver) as _);
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?;
+        let mut config = builder
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::clone(&resolver) as _);
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
         // Resume only by tickets, because other nodes cannot read this node's session cache.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = Arc::new(tickets.clone());
         let watcher = CertificateWatcher::start(Arc::clone(&resolver), provider, key_directory)?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), tickets, resolver, watcher })
+        Ok(Self {
+            acceptor: TlsAcceptor::from(Arc::new(config)),
+            tickets,
+            resolver,
+            watcher,
+        })
     }
 
     pub(crate) fn acceptor(&self) -> &TlsAcceptor {
@@ -60,14 +69,18 @@ impl Tls {
     /// Returns an acceptor that offers these ALPN protocols in place of HTTP.
     pub(crate) fn acceptor_for(&self, protocols: &[String]) -> TlsAcceptor {
         let mut config = ServerConfig::clone(self.acceptor.config());
-        config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        config.alpn_protocols = protocols
+            .iter()
+            .map(|protocol| protocol.as_bytes().to_vec())
+            .collect();
         TlsAcceptor::from(Arc::new(config))
     }
 
     /// Applies the ticket secrets, challenges and certificates of a table.
     pub(crate) fn follow(&self, table: &RoutingTable) {
         self.tickets.set(&table.ticket_secrets);
-        self.resolver.set_challenges(&table.challenges, self.acceptor.config().crypto_provider());
+        self.resolver
+            .set_challenges(&table.challenges, self.acceptor.config().crypto_provider());
         self.watcher.want(&table.certificates);
     }
 

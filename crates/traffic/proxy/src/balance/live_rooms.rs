@@ -119,26 +119,47 @@ impl LiveRooms {
             close_signal: Arc::clone(&close_signal),
         };
         self.rooms().entry(room).or_default().insert(number, tunnel);
-        LiveRoom { all: Arc::clone(self), room, number, close_signal }
+        LiveRoom {
+            all: Arc::clone(self),
+            room,
+            number,
+            close_signal,
+        }
     }
 
     /// Every tunnel's room and upstream.
     pub(crate) fn all(&self) -> Vec<(RoomKey, UpstreamName)> {
         let rooms = self.rooms();
-        let tunnels = rooms.iter().flat_map(|(room, tunnels)| tunnels.values().map(|tunnel| (*room, tunnel)));
-        tunnels.map(|(room, tunnel)| (room, tunnel.upstream.clone())).collect()
+        let tunnels = rooms
+            .iter()
+            .flat_map(|(room, tunnels)| tunnels.values().map(|tunnel| (*room, tunnel)));
+        tunnels
+            .map(|(room, tunnel)| (room, tunnel.upstream.clone()))
+            .collect()
     }
 
     pub(crate) fn tunnels(&self) -> Vec<RoomTunnel> {
-        self.rooms().values().flat_map(BTreeMap::values).cloned().collect()
+        self.rooms()
+            .values()
+            .flat_map(BTreeMap::values)
+            .cloned()
+            .collect()
     }
 
     /// The upstream of the room's newest tunnel that still has a client.
     pub(crate) fn upstream_of(&self, room: RoomKey) -> Option<UpstreamName> {
         let in_use = |tunnel: &&RoomTunnel| {
-            !tunnel.close_signal.is_sent() && !tunnel.close_signal.client_left.load(Ordering::Relaxed)
+            !tunnel.close_signal.is_sent()
+                && !tunnel.close_signal.client_left.load(Ordering::Relaxed)
         };
-        Some(self.rooms().get(&room)?.values().rfind(in_use)?.upstream.clone())
+        Some(
+            self.rooms()
+                .get(&room)?
+                .values()
+                .rfind(in_use)?
+                .upstream
+                .clone(),
+        )
     }
 
     /// Closes the room's tunnels to upstreams other than `to`.
@@ -159,10 +180,17 @@ impl LiveRooms {
     pub(crate) fn at(&self, upstream: &UpstreamName) -> Vec<RoomTunnels> {
         let rooms = self.rooms();
         let there = rooms.values().map(|tunnels| {
-            let there = tunnels.values().filter(|tunnel| tunnel.upstream == *upstream);
-            there.map(|tunnel| (tunnel.opened, Arc::clone(&tunnel.close_signal))).collect::<Vec<_>>()
+            let there = tunnels
+                .values()
+                .filter(|tunnel| tunnel.upstream == *upstream);
+            there
+                .map(|tunnel| (tunnel.opened, Arc::clone(&tunnel.close_signal)))
+                .collect::<Vec<_>>()
         });
-        there.filter(|tunnels| !tunnels.is_empty()).map(RoomTunnels).collect()
+        there
+            .filter(|tunnels| !tunnels.is_empty())
+            .map(RoomTunnels)
+            .collect()
     }
 
     fn rooms(&self) -> MutexGuard<'_, BTreeMap<RoomKey, BTreeMap<u64, RoomTunnel>>> {
@@ -199,11 +227,17 @@ mod tests {
         );
         rooms.moved(room, &there);
         let close_reason = |tunnel: &LiveRoom| tunnel.close_signal.why.get().copied();
-        assert_eq!([&left, &met, &apart].map(close_reason), [Some(CloseReason::RoomMoved), None, None]);
+        assert_eq!(
+            [&left, &met, &apart].map(close_reason),
+            [Some(CloseReason::RoomMoved), None, None]
+        );
         drop(left);
         assert_eq!(rooms.all(), [(room, there), (other, here)]);
         drop((met, apart));
-        assert!(rooms.rooms().is_empty(), "a room without tunnels takes no memory");
+        assert!(
+            rooms.rooms().is_empty(),
+            "a room without tunnels takes no memory"
+        );
     }
 
     #[tokio::test]
@@ -223,8 +257,15 @@ mod tests {
         let after = rooms.register(one, &changed, None);
         concerned.into_iter().for_each(RoomTunnels::end);
         for tunnel in &before {
-            assert_eq!(tunnel.close_signal.wait().await, CloseReason::AnnouncedChanged);
+            assert_eq!(
+                tunnel.close_signal.wait().await,
+                CloseReason::AnnouncedChanged
+            );
         }
-        assert!([&elsewhere, &after].iter().all(|tunnel| tunnel.close_signal.why.get().is_none()));
+        assert!(
+            [&elsewhere, &after]
+                .iter()
+                .all(|tunnel| tunnel.close_signal.why.get().is_none())
+        );
     }
 }

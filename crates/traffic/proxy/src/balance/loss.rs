@@ -49,7 +49,10 @@ pub(crate) struct StreamWatcher {
 
 impl StreamWatcher {
     pub(crate) fn new(load: &Arc<UpstreamLoad>) -> Self {
-        Self { load: Arc::clone(load), change: Box::pin(next_change(load.given_up.subscribe())) }
+        Self {
+            load: Arc::clone(load),
+            change: Box::pin(next_change(load.given_up.subscribe())),
+        }
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>, stream: &Stream) {
@@ -79,17 +82,18 @@ impl LossDetector {
     /// Starts or stops the keep-alives on a connection to the upstream.
     pub(crate) fn follow_doubt(&self, stream: &Stream) {
         let is_doubted = self.doubt.lock().is_some();
-        if let Some((ends, watched)) = watch_closely(stream, is_doubted).zip(self.doubt.lock().as_mut()) {
+        if let Some((ends, watched)) =
+            watch_closely(stream, is_doubted).zip(self.doubt.lock().as_mut())
+        {
             watched.push(ends);
         }
     }
 
     /// Returns some of the connections that send keep-alives. Each call returns others, because some may have ended.
     pub(crate) fn watched(&self, count: usize) -> Vec<(SocketAddr, SocketAddr)> {
-        self.doubt
-            .lock()
-            .as_ref()
-            .map_or_else(Vec::new, |watched| fastrand::choose_multiple(watched.iter().copied(), count))
+        self.doubt.lock().as_ref().map_or_else(Vec::new, |watched| {
+            fastrand::choose_multiple(watched.iter().copied(), count)
+        })
     }
 
     /// Records that a tunnel received data from the upstream.
@@ -102,7 +106,9 @@ impl LossDetector {
 
     /// Returns the time since a tunnel last received data.
     pub(crate) fn silence(&self, now: Duration) -> Duration {
-        now.saturating_sub(Duration::from_millis(self.last_byte.load(Ordering::Relaxed)))
+        now.saturating_sub(Duration::from_millis(
+            self.last_byte.load(Ordering::Relaxed),
+        ))
     }
 
     /// Takes the verdict of this node's present process, after a reload.
@@ -117,7 +123,8 @@ impl LossDetector {
 
     fn review_at(&self, now: Duration, probes: Option<Reachability>) {
         let on_tunnels = self.silence(now);
-        let lost = probes.is_some_and(|probes| probes.gone || probes.silence.min(on_tunnels) >= SILENCE_MAX);
+        let lost = probes
+            .is_some_and(|probes| probes.gone || probes.silence.min(on_tunnels) >= SILENCE_MAX);
         self.lost.store(lost, Ordering::Relaxed);
     }
 
@@ -136,7 +143,13 @@ mod tests {
         let detector = LossDetector::default();
         detector.received(seconds(1_000));
         let is_lost = |now, gone, silence| {
-            detector.review_at(seconds(now), Some(Reachability { gone, silence: seconds(silence) }));
+            detector.review_at(
+                seconds(now),
+                Some(Reachability {
+                    gone,
+                    silence: seconds(silence),
+                }),
+            );
             detector.is_lost()
         };
         assert!(is_lost(1_000, true, 0));

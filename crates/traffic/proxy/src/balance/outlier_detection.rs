@@ -37,8 +37,12 @@ impl OutlierDetector {
         }
         self.failures.store(0, Ordering::Relaxed);
         let before = self.ejections.fetch_add(1, Ordering::Relaxed);
-        let factor = 1_u32.checked_shl(before).unwrap_or(u32::MAX).clamp(1, EJECT_FACTOR_MAX);
-        let until = now() + u64::try_from((health.eject_for.0 * factor).as_millis()).unwrap_or(u64::MAX / 2);
+        let factor = 1_u32
+            .checked_shl(before)
+            .unwrap_or(u32::MAX)
+            .clamp(1, EJECT_FACTOR_MAX);
+        let until = now()
+            + u64::try_from((health.eject_for.0 * factor).as_millis()).unwrap_or(u64::MAX / 2);
         self.out_until.store(until, Ordering::Relaxed);
         true
     }
@@ -70,13 +74,19 @@ pub(crate) struct SlowStart {
 impl SlowStart {
     /// Starts the slow start, because the upstream is healthy again.
     pub(crate) fn begin(&self, lasts: Duration) {
-        self.lasts.store(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX / 2), Ordering::Relaxed);
+        self.lasts.store(
+            u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX / 2),
+            Ordering::Relaxed,
+        );
         self.since.store(now(), Ordering::Relaxed);
     }
 
     /// Returns the fraction of its share that the upstream gets; `None` outside slow start.
     pub(crate) fn share(&self) -> Option<f64> {
-        let (since, lasts) = (self.since.load(Ordering::Relaxed), self.lasts.load(Ordering::Relaxed));
+        let (since, lasts) = (
+            self.since.load(Ordering::Relaxed),
+            self.lasts.load(Ordering::Relaxed),
+        );
         if since == 0 || lasts == 0 {
             return None;
         }
@@ -103,7 +113,8 @@ mod tests {
         let outlier_detector = OutlierDetector::default();
         for _ in 0..10 {
             assert!(
-                !outlier_detector.record_failure(&health()) && !outlier_detector.record_failure(&health())
+                !outlier_detector.record_failure(&health())
+                    && !outlier_detector.record_failure(&health())
             );
             outlier_detector.record_success();
         }
@@ -114,7 +125,10 @@ mod tests {
                 && outlier_detector.record_failure(&health())
         );
         assert!(outlier_detector.is_ejected());
-        assert!(!OutlierDetector::default().record_failure(&HealthSpec::default()), "it is off by default");
+        assert!(
+            !OutlierDetector::default().record_failure(&HealthSpec::default()),
+            "it is off by default"
+        );
     }
 
     #[test]
@@ -126,7 +140,10 @@ mod tests {
             let begun = now();
             assert!(outlier_detector.record_failure(&health()));
             let lasts = outlier_detector.out_until.load(Ordering::Relaxed) - begun;
-            assert!((100 * factor..100 * factor + 50).contains(&lasts), "{lasts}");
+            assert!(
+                (100 * factor..100 * factor + 50).contains(&lasts),
+                "{lasts}"
+            );
         }
     }
 

@@ -25,7 +25,10 @@ impl<'t> RoomLookup<'_, 't> {
         let current = match self.core.rooms.remembered(self.room) {
             Some(name) => name,
             // A store that has lost the room must not place it away from its tunnels.
-            None => self.place(self.core.live.upstream_of(self.room), None).await?,
+            None => {
+                self.place(self.core.live.upstream_of(self.room), None)
+                    .await?
+            }
         };
         if let Some(upstream) = self.table.of_route(self.route, &current)
             && self.stays_at(upstream).await
@@ -33,7 +36,9 @@ impl<'t> RoomLookup<'_, 't> {
             return Ok(upstream);
         }
         let moved = self.place(None, Some(current)).await?;
-        self.table.of_route(self.route, &moved).ok_or(RequestError::RoomUnavailable)
+        self.table
+            .of_route(self.route, &moved)
+            .ok_or(RequestError::RoomUnavailable)
     }
 
     async fn stays_at(&self, upstream: &Upstream) -> bool {
@@ -53,16 +58,27 @@ impl<'t> RoomLookup<'_, 't> {
         proposal: Option<UpstreamName>,
         replace: Option<UpstreamName>,
     ) -> Result<UpstreamName, RequestError> {
-        let by_hash = || Some(upstream_for_room(self.table, self.route, self.ip, self.room)?.name.clone());
+        let by_hash = || {
+            Some(
+                upstream_for_room(self.table, self.route, self.ip, self.room)?
+                    .name
+                    .clone(),
+            )
+        };
         let proposal = proposal.or_else(by_hash).ok_or(RequestError::NoUpstream)?;
-        self.core.rooms.place(self.client.address(), self.room, proposal, replace).await.map_err(|refused| {
-            match refused {
+        self.core
+            .rooms
+            .place(self.client.address(), self.room, proposal, replace)
+            .await
+            .map_err(|refused| match refused {
                 RoomPlacementError::QuorumUnknown => RequestError::RoomRefused,
                 RoomPlacementError::TooManyNew => {
-                    self.core.admission.overload.record(Limit::NewRooms, || Some(self.client));
+                    self.core
+                        .admission
+                        .overload
+                        .record(Limit::NewRooms, || Some(self.client));
                     RequestError::TooManyNewRooms
                 }
-            }
-        })
+            })
     }
 }

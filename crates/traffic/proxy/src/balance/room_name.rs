@@ -15,12 +15,18 @@ pub(crate) struct RoomSelector {
 
 impl RoomSelector {
     pub(crate) fn of(route: &RouteSpec) -> Self {
-        Self { parameter: route.room_query.clone(), path_prefix: route.room_path_prefix().map(str::to_owned) }
+        Self {
+            parameter: route.room_query.clone(),
+            path_prefix: route.room_path_prefix().map(str::to_owned),
+        }
     }
 
     /// The room of a request. The query has priority over the path.
     pub(crate) fn room(&self, cluster: &ClusterName, uri: &Uri) -> Option<RoomKey> {
-        let in_query = self.parameter.as_deref().and_then(|name| parameter(uri.query()?, name));
+        let in_query = self
+            .parameter
+            .as_deref()
+            .and_then(|name| parameter(uri.query()?, name));
         let name = in_query.or_else(|| segment(uri.path(), self.path_prefix.as_deref()?))?;
         Some(RoomKey::of(cluster, &name))
     }
@@ -29,11 +35,17 @@ impl RoomSelector {
 /// The first non-empty value of a query parameter, decoded.
 pub(crate) fn parameter<'a>(query: &'a str, name: &str) -> Option<Cow<'a, str>> {
     let mut pairs = form_urlencoded::parse(query.as_bytes());
-    pairs.find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value)
+    pairs
+        .find(|(key, value)| key == name && !value.is_empty())
+        .map(|(_, value)| value)
 }
 
 fn segment<'a>(path: &'a str, prefix: &str) -> Option<Cow<'a, str>> {
-    let segment = path.strip_prefix(prefix)?.split('/').next().filter(|segment| !segment.is_empty())?;
+    let segment = path
+        .strip_prefix(prefix)?
+        .split('/')
+        .next()
+        .filter(|segment| !segment.is_empty())?;
     Some(percent_encoding::percent_decode_str(segment).decode_utf8_lossy())
 }
 
@@ -43,11 +55,20 @@ mod tests {
 
     #[test]
     fn names_are_decoded() {
-        assert_eq!(parameter("peerId=1&roomId=board%20room", "roomId").as_deref(), Some("board room"));
+        assert_eq!(
+            parameter("peerId=1&roomId=board%20room", "roomId").as_deref(),
+            Some("board room")
+        );
         assert_eq!(parameter("roomId=&x=1", "roomId"), None);
         assert_eq!(parameter("x=roomId", "roomId"), None);
-        assert_eq!(segment("/doc/a%20b+c/history", "/doc/").as_deref(), Some("a b+c"));
-        assert_eq!([segment("/doc/", "/doc/"), segment("/docs/a", "/doc/")], [None, None]);
+        assert_eq!(
+            segment("/doc/a%20b+c/history", "/doc/").as_deref(),
+            Some("a b+c")
+        );
+        assert_eq!(
+            [segment("/doc/", "/doc/"), segment("/docs/a", "/doc/")],
+            [None, None]
+        );
     }
 
     proptest::proptest! {

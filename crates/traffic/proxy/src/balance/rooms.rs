@@ -23,7 +23,10 @@ pub trait RoomDirectory: Send + Sync + 'static {
     fn last_known(&self, room: RoomKey) -> Option<UpstreamName>;
 
     /// Asks the other nodes for [`Proxy::upstream_in_use`](crate::Proxy::upstream_in_use), for a bounded time.
-    fn find_at_peers(&self, key: RoomKey) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>>;
+    fn find_at_peers(
+        &self,
+        key: RoomKey,
+    ) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>>;
 
     /// Assigns `proposal` to a room unless it already has an upstream. `replace` is an upstream that is no
     /// longer usable. May wait for a store, for a bounded time. A new room counts towards the share of `client`.

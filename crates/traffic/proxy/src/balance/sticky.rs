@@ -37,8 +37,17 @@ impl Affinity {
         let query = uri.query().unwrap_or_default();
         let sid = parameter(query, "sid").map(|sid| sid::key(cluster, &sid));
         let is_socket_io = parameter(query, "EIO").is_some();
-        let name = if mode == Sticky::Websocket { "twinsite-websocket" } else { "twinsite-upstream" };
-        Self { mode, cookie: AffinityCookie::read(name, scheme, headers), sid, is_socket_io }
+        let name = if mode == Sticky::Websocket {
+            "twinsite-websocket"
+        } else {
+            "twinsite-upstream"
+        };
+        Self {
+            mode,
+            cookie: AffinityCookie::read(name, scheme, headers),
+            sid,
+            is_socket_io,
+        }
     }
 
     /// Whether the request opens a Socket.IO session.
@@ -54,9 +63,13 @@ impl Affinity {
         route: &Route,
     ) -> Option<&'t Upstream> {
         // One cookie serves all tabs, so it cannot know the instance of each session.
-        if let Some(sid) = self.sid.filter(|_| self.is_socket_io || self.mode == Sticky::Sid)
+        if let Some(sid) = self
+            .sid
+            .filter(|_| self.is_socket_io || self.mode == Sticky::Sid)
             && let Some(name) = core.sids.find(sid, &*core.rooms).await
-            && let Some(issuer) = table.of_route(route, &name).filter(|upstream| !upstream.load.is_lost())
+            && let Some(issuer) = table
+                .of_route(route, &name)
+                .filter(|upstream| !upstream.load.is_lost())
         {
             return Some(issuer);
         }
@@ -71,7 +84,8 @@ impl Affinity {
             Entry::Room(room) => core.live.upstream_of(room).is_some(),
             Entry::Upstream(_) => self.sid.is_some(),
         };
-        let is_usable = table.keeps_rooms(route, upstream) || (!upstream.load.is_lost() && has_session());
+        let is_usable =
+            table.keeps_rooms(route, upstream) || (!upstream.load.is_lost() && has_session());
         is_usable.then_some(upstream)
     }
 
@@ -93,7 +107,9 @@ impl Affinity {
             (Sticky::Websocket | Sticky::Sid, _) => return false,
         };
         let is_of_route = |entry| resolve(core, table, route, entry).is_some();
-        let Some(value) = self.cookie.replacing(entry, is_of_route) else { return false };
+        let Some(value) = self.cookie.replacing(entry, is_of_route) else {
+            return false;
+        };
         response.headers_mut().append(header::SET_COOKIE, value);
         true
     }
@@ -112,7 +128,8 @@ impl Affinity {
 
 /// Removes the affinity cookie from a response for shared caches, which would give it to all their clients.
 pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
-    let is_shared = |token: &str| token.eq_ignore_ascii_case("public") || token.starts_with("s-maxage=");
+    let is_shared =
+        |token: &str| token.eq_ignore_ascii_case("public") || token.starts_with("s-maxage=");
     if !headers
         .get_all(header::CACHE_CONTROL)
         .iter()
@@ -121,15 +138,27 @@ pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
     {
         return;
     }
-    let cookies: Vec<_> = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
+    let cookies: Vec<_> = headers
+        .get_all(header::SET_COOKIE)
+        .iter()
+        .cloned()
+        .collect();
     headers.remove(header::SET_COOKIE);
-    for cookie in cookies.into_iter().filter(|cookie| !cookie.as_bytes().starts_with(b"twinsite-")) {
+    for cookie in cookies
+        .into_iter()
+        .filter(|cookie| !cookie.as_bytes().starts_with(b"twinsite-"))
+    {
         headers.append(header::SET_COOKIE, cookie);
     }
 }
 
 /// The upstream of the route that a cookie entry names. A forged entry creates no room and reaches no other upstream.
-fn resolve<'t>(core: &Core, table: &'t RoutingTable, route: &Route, entry: Entry) -> Option<&'t Upstream> {
+fn resolve<'t>(
+    core: &Core,
+    table: &'t RoutingTable,
+    route: &Route,
+    entry: Entry,
+) -> Option<&'t Upstream> {
     match entry {
         Entry::Room(room) => table.of_route(route, &core.rooms.last_known(room)?),
         Entry::Upstream(id) => table.of_route_by_id(route, id),

@@ -17,25 +17,40 @@ pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-twinsite-token")
 
 /// Whether the request asks for a WebSocket upgrade.
 pub(crate) fn wants_websocket(headers: &HeaderMap) -> bool {
-    let upgrades =
-        headers.get(header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let upgrades = headers
+        .get(header::UPGRADE)
+        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
     upgrades && lists(headers, &header::CONNECTION, "upgrade")
 }
 
 /// Whether any line of the header lists this token.
 pub(crate) fn lists(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
-    headers.get_all(name).iter().flat_map(tokens).any(|token| token.eq_ignore_ascii_case(wanted))
+    headers
+        .get_all(name)
+        .iter()
+        .flat_map(tokens)
+        .any(|token| token.eq_ignore_ascii_case(wanted))
 }
 
 /// Splits a list into tokens (RFC 9110 section 5.6.1).
 pub(crate) fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
-    value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|token| !token.is_empty())
+    value
+        .to_str()
+        .unwrap_or_default()
+        .split(',')
+        .map(str::trim)
+        .filter(|token| !token.is_empty())
 }
 
 /// Removes hop-by-hop headers.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let mut names = named_in_connection(headers);
-    names.extend(headers.keys().filter(|name| is_hop_by_hop(name.as_str())).cloned());
+    names.extend(
+        headers
+            .keys()
+            .filter(|name| is_hop_by_hop(name.as_str()))
+            .cloned(),
+    );
     let trailers = lists(headers, &header::TE, "trailers");
     for name in names {
         headers.remove(name);
@@ -64,22 +79,29 @@ pub(crate) fn is_hop_by_hop(name: &str) -> bool {
 
 /// Returns the further hop-by-hop headers that `Connection` lists. The list is usually empty.
 pub(crate) fn named_in_connection(headers: &HeaderMap) -> Vec<HeaderName> {
-    headers.get_all(header::CONNECTION).iter().flat_map(named_in).collect()
+    headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .flat_map(named_in)
+        .collect()
 }
 
 /// Returns the further hop-by-hop headers that one `Connection` line lists.
 pub(crate) fn named_in(connection: &HeaderValue) -> impl Iterator<Item = HeaderName> {
     // The sender must not be able to remove the message's framing or target.
     let known = ["close", "keep-alive", "upgrade", "host", "content-length"];
-    let others =
-        tokens(connection).filter(move |token| !known.iter().any(|known| known.eq_ignore_ascii_case(token)));
+    let others = tokens(connection)
+        .filter(move |token| !known.iter().any(|known| known.eq_ignore_ascii_case(token)));
     others.filter_map(|token| token.parse().ok())
 }
 
 /// Estimates the wire size of the headers. hyper limits only its buffer, which may fill twice.
 pub(crate) fn size(headers: &HeaderMap) -> usize {
     // A colon, a space, and the end of the line.
-    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum()
+    headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + 4)
+        .sum()
 }
 
 /// Formats an address as a header value.
@@ -110,9 +132,12 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
-        let pairs = pairs
-            .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        let pairs = pairs.iter().map(|(name, value)| {
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
+        });
         let mut map = HeaderMap::new();
         for (name, value) in pairs {
             map.append(name, value);
@@ -148,10 +173,19 @@ pub(crate) mod tests {
             ("connection", "keep-alive, Upgrade")
         ])));
         assert!(!wants_websocket(&headers(&[("upgrade", "websocket")])));
-        assert!(!wants_websocket(&headers(&[("upgrade", "h2c"), ("connection", "upgrade")])));
-        let mut map =
-            headers(&[("upgrade", "websocket"), ("connection", "upgrade"), ("x-twinsite-token", "9.9")]);
+        assert!(!wants_websocket(&headers(&[
+            ("upgrade", "h2c"),
+            ("connection", "upgrade")
+        ])));
+        let mut map = headers(&[
+            ("upgrade", "websocket"),
+            ("connection", "upgrade"),
+            ("x-twinsite-token", "9.9"),
+        ]);
         prepare_response(&mut map, true);
-        assert_eq!(map, headers(&[("upgrade", "websocket"), ("connection", "upgrade")]));
+        assert_eq!(
+            map,
+            headers(&[("upgrade", "websocket"), ("connection", "upgrade")])
+        );
     }
 }

@@ -107,7 +107,9 @@ impl Http1Connection {
     /// only if the socket is readable.
     pub(crate) fn is_open(&mut self) -> bool {
         let (mut byte, mut nobody) = ([0], Context::from_waker(Waker::noop()));
-        Pin::new(&mut self.stream).poll_read(&mut nobody, &mut ReadBuf::new(&mut byte)).is_pending()
+        Pin::new(&mut self.stream)
+            .poll_read(&mut nobody, &mut ReadBuf::new(&mut byte))
+            .is_pending()
     }
 
     /// Sends a request and waits for the response head.
@@ -118,7 +120,11 @@ impl Http1Connection {
         &'a mut self,
         request: &RequestHead<'_>,
         body: Option<RequestBody>,
-        HeadLimits { begun, overdue_after, timeout }: HeadLimits,
+        HeadLimits {
+            begun,
+            overdue_after,
+            timeout,
+        }: HeadLimits,
         head_bytes_max: u32,
         on_interim: F,
         on_overdue: G,
@@ -133,7 +139,8 @@ impl Http1Connection {
                 if let Some((length, head)) = self.read_head(asked_for_head, head_bytes_max)? {
                     drop(self.read.split_to(length));
                     let status = head.response.status();
-                    if status.is_informational() && status != http::StatusCode::SWITCHING_PROTOCOLS {
+                    if status.is_informational() && status != http::StatusCode::SWITCHING_PROTOCOLS
+                    {
                         interim += 1;
                         if interim > INTERIM_MAX {
                             return Poll::Ready(Err(ProtocolViolation::TooManyInterim.into()));
@@ -189,19 +196,31 @@ impl Http1Connection {
     /// Reads more bytes. End of stream is an error.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let expected = self.framing.left();
-        if ready!(read_some(cx, &mut self.stream, &mut self.read, expected, self.read_limit))? == 0 {
+        if ready!(read_some(
+            cx,
+            &mut self.stream,
+            &mut self.read,
+            expected,
+            self.read_limit
+        ))? == 0
+        {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
         Poll::Ready(Ok(()))
     }
 
     /// Polls the next frame of the response body; `None` at its end. Keeps sending the rest of the request meanwhile.
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let malformed = |why| io::Error::new(io::ErrorKind::InvalidData, why);
         loop {
             match self.framing.next(&mut self.read).map_err(malformed)? {
                 BodyItem::Data(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
-                BodyItem::Trailers(trailers) => return Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
+                BodyItem::Trailers(trailers) => {
+                    return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+                }
                 BodyItem::End => return Poll::Ready(None),
                 BodyItem::More => {}
             }
@@ -238,7 +257,10 @@ impl Http1Connection {
 
     /// Whether another request can be sent.
     pub(crate) fn is_reusable(&self) -> bool {
-        self.keeps_alive && self.framing == Framing::Ended && self.read.is_empty() && self.sending.is_done()
+        self.keeps_alive
+            && self.framing == Framing::Ended
+            && self.read.is_empty()
+            && self.sending.is_done()
     }
 
     /// Sends the rest of a request after an early response. Some servers respond with success first and keep reading.
@@ -287,7 +309,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at: SocketAddr = listener.local_addr().unwrap();
         let (here, there) = tokio::join!(TcpStream::connect(at), listener.accept());
-        (Http1Connection::new(Either::Left(Either::Left(here.unwrap()))), there.unwrap().0)
+        (
+            Http1Connection::new(Either::Left(Either::Left(here.unwrap()))),
+            there.unwrap().0,
+        )
     }
 
     async fn ask(
@@ -295,16 +320,29 @@ mod tests {
         method: Method,
         limit: Duration,
     ) -> Result<Response<()>, UpstreamError> {
-        let (target, passed) =
-            (PathAndQuery::from_static("/x?y"), UpstreamHeaders::Edited(headers(&[("host", "a")])));
-        let request = RequestHead { method: &method, target: &target, headers: &passed };
-        let limits = HeadLimits { begun: Instant::now(), overdue_after: limit / 2, timeout: limit };
-        connection.ask(&request, None, limits, 1024, |_, _| (), || ()).await
+        let (target, passed) = (
+            PathAndQuery::from_static("/x?y"),
+            UpstreamHeaders::Edited(headers(&[("host", "a")])),
+        );
+        let request = RequestHead {
+            method: &method,
+            target: &target,
+            headers: &passed,
+        };
+        let limits = HeadLimits {
+            begun: Instant::now(),
+            overdue_after: limit / 2,
+            timeout: limit,
+        };
+        connection
+            .ask(&request, None, limits, 1024, |_, _| (), || ())
+            .await
     }
 
     async fn body(connection: &mut Http1Connection) -> Vec<u8> {
-        let frames =
-            http_body_util::StreamBody::new(futures_util::stream::poll_fn(|cx| connection.poll_frame(cx)));
+        let frames = http_body_util::StreamBody::new(futures_util::stream::poll_fn(|cx| {
+            connection.poll_frame(cx)
+        }));
         frames.collect().await.unwrap().to_bytes().to_vec()
     }
 
@@ -313,7 +351,10 @@ mod tests {
         let (mut connection, mut there) = connected().await;
         for (method, wanted) in [
             (Method::GET, "GET /x?y HTTP/1.1\r\nhost: a\r\n\r\n"),
-            (Method::POST, "POST /x?y HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n"),
+            (
+                Method::POST,
+                "POST /x?y HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n",
+            ),
         ] {
             let server = async {
                 let mut request = vec![0; wanted.len()];
@@ -331,7 +372,10 @@ mod tests {
             assert_eq!(body(&mut connection).await, b"ok");
             assert!(connection.is_reusable() && connection.is_open());
         }
-        there.write_all(b"HTTP/1.1 408 Too slow\r\n\r\n").await.unwrap();
+        there
+            .write_all(b"HTTP/1.1 408 Too slow\r\n\r\n")
+            .await
+            .unwrap();
         tokio::time::timeout(SOON, async {
             while connection.is_open() {
                 tokio::task::yield_now().await;
@@ -346,19 +390,29 @@ mod tests {
         let limit = Duration::from_millis(30);
         let (mut connection, _there) = connected().await;
         let begun = Instant::now();
-        assert!(matches!(ask(&mut connection, Method::GET, limit).await, Err(UpstreamError::Late(_))));
+        assert!(matches!(
+            ask(&mut connection, Method::GET, limit).await,
+            Err(UpstreamError::Late(_))
+        ));
         assert!(begun.elapsed() >= limit);
         for (response, is_malformed) in [
             (&b"HTTP/1.1 200 OK\r\n"[..], false),
             (b"", false),
             (b"SSH-2.0-OpenSSH\r\n", true),
-            (&b"HTTP/1.1 100 Continue\r\n\r\n".repeat(usize::from(INTERIM_MAX) + 1), true),
+            (
+                &b"HTTP/1.1 100 Continue\r\n\r\n".repeat(usize::from(INTERIM_MAX) + 1),
+                true,
+            ),
         ] {
             let (mut connection, mut there) = connected().await;
             there.write_all(response).await.unwrap();
             there.shutdown().await.unwrap();
             let answered = ask(&mut connection, Method::GET, SOON).await.unwrap_err();
-            assert_eq!(matches!(answered, UpstreamError::Malformed(_)), is_malformed, "{answered}");
+            assert_eq!(
+                matches!(answered, UpstreamError::Malformed(_)),
+                is_malformed,
+                "{answered}"
+            );
         }
     }
 }

@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use twinsite_connector::{
-    ClientEndpoints, ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion, LocalShortage,
-    Purpose,
+    ClientEndpoints, ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion,
+    LocalShortage, Purpose,
 };
 use twinsite_model::dial::DialMap;
 
@@ -91,7 +91,10 @@ pub(crate) struct Http2Sender {
 
 impl Http2Sender {
     fn of(line: &Http2Connection) -> Self {
-        Self { sender: line.sender.clone(), stream: StreamGuard::on(&line.streams) }
+        Self {
+            sender: line.sender.clone(),
+            stream: StreamGuard::on(&line.streams),
+        }
     }
 }
 
@@ -132,7 +135,12 @@ impl Pool {
     pub(crate) fn new(dial: DialMap) -> Rc<Self> {
         let connector = Connector::new(dial);
         let (idle, lines, making) = (RefCell::default(), RefCell::default(), RefCell::default());
-        Rc::new(Self { connector, idle, lines, making })
+        Rc::new(Self {
+            connector,
+            idle,
+            lines,
+            making,
+        })
     }
 
     /// Returns a pooled connection, or opens a new one.
@@ -144,7 +152,10 @@ impl Pool {
         now: Instant,
     ) -> Result<Connection, ConnectError> {
         if let Some(sender) = self.take_pooled(target, now) {
-            return Ok(Connection { sender, reused: true });
+            return Ok(Connection {
+                sender,
+                reused: true,
+            });
         }
         // Boxed only when needed. Inline, this state would be moved with every request.
         Box::pin(self.make(target, timeout, head_bytes_max)).await
@@ -158,18 +169,31 @@ impl Pool {
     ) -> Result<Connection, ConnectError> {
         if self.connector.may_speak_http2(target) {
             // One connection is opened for all waiting requests.
-            let making = Rc::clone(self.making.borrow_mut().entry(Arc::clone(target)).or_default());
+            let making = Rc::clone(
+                self.making
+                    .borrow_mut()
+                    .entry(Arc::clone(target))
+                    .or_default(),
+            );
             let begun = Instant::now();
             let late = |_| NotConnected::Late(timeout);
             // Without this timeout, each request would wait for all earlier attempts to an unresponsive upstream.
-            let _turn = tokio::time::timeout(timeout, making.lock()).await.map_err(late)?;
+            let _turn = tokio::time::timeout(timeout, making.lock())
+                .await
+                .map_err(late)?;
             if let Some(sender) = self.take_pooled(target, Instant::now()) {
-                return Ok(Connection { sender, reused: true });
+                return Ok(Connection {
+                    sender,
+                    reused: true,
+                });
             }
             let left = timeout.saturating_sub(begun.elapsed());
-            return self.fresh(None, target, Purpose::Requests, left, head_bytes_max).await;
+            return self
+                .fresh(None, target, Purpose::Requests, left, head_bytes_max)
+                .await;
         }
-        self.fresh(None, target, Purpose::Requests, timeout, head_bytes_max).await
+        self.fresh(None, target, Purpose::Requests, timeout, head_bytes_max)
+            .await
     }
 
     /// Opens a new connection. One whose PROXY header names a client is never shared.
@@ -181,7 +205,10 @@ impl Pool {
         timeout: Duration,
         head_bytes_max: u32,
     ) -> Result<Connection, ConnectError> {
-        let (stream, spoken) = self.connector.connect_for(client, target, purpose, timeout).await?;
+        let (stream, spoken) = self
+            .connector
+            .connect_for(client, target, purpose, timeout)
+            .await?;
         super::streams::watch_upstream(&stream, spoken);
         let sender = match spoken {
             HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
@@ -193,17 +220,28 @@ impl Pool {
                     .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)
                     .max_send_buf_size(SEND_BUFFER_BYTES);
                 let shaken = builder.handshake(TokioIo::new(stream)).await;
-                let (sender, connection) = shaken.inspect_err(|_| self.connector.invalidate(target))?;
+                let (sender, connection) =
+                    shaken.inspect_err(|_| self.connector.invalidate(target))?;
                 tokio::task::spawn_local(async move { drop(connection.await) });
-                let line = Http2Connection { sender, streams: Rc::default() };
+                let line = Http2Connection {
+                    sender,
+                    streams: Rc::default(),
+                };
                 let shared = Http2Sender::of(&line);
                 if target.proxy_protocol.is_none() {
-                    self.lines.borrow_mut().entry(Arc::clone(target)).or_default().push(line);
+                    self.lines
+                        .borrow_mut()
+                        .entry(Arc::clone(target))
+                        .or_default()
+                        .push(line);
                 }
                 Sender::Http2(shared)
             }
         };
-        Ok(Connection { sender, reused: false })
+        Ok(Connection {
+            sender,
+            reused: false,
+        })
     }
 
     /// Invalidates the cached protocol of a target after a failed request.
@@ -217,8 +255,9 @@ impl Pool {
         if !target.protocol.is_default()
             && let Some(lines) = self.lines.borrow().get(target)
         {
-            let usable =
-                |line: &&Http2Connection| !line.sender.is_closed() && line.streams.open.get() < STREAMS_MAX;
+            let usable = |line: &&Http2Connection| {
+                !line.sender.is_closed() && line.streams.open.get() < STREAMS_MAX
+            };
             if let Some(line) = lines.iter().find(usable) {
                 return Some(Sender::Http2(Http2Sender::of(line)));
             }
@@ -236,7 +275,11 @@ impl Pool {
     }
 
     pub(crate) fn returning(self: &Rc<Self>, target: Arc<ConnectTarget>, max: u32) -> PoolReturn {
-        PoolReturn { pool: Rc::clone(self), target, max: max as usize }
+        PoolReturn {
+            pool: Rc::clone(self),
+            target,
+            max: max as usize,
+        }
     }
 
     /// Closes connections that have been idle for too long, and the oldest ones above the limit.
@@ -252,7 +295,9 @@ impl Pool {
             let for_long = |since: Instant| since.elapsed() >= LINE_IDLE_MAX;
             streams.open.get() == 0 && streams.idle_since.get().is_some_and(for_long)
         };
-        self.making.borrow_mut().retain(|_, making| Rc::strong_count(making) > 1);
+        self.making
+            .borrow_mut()
+            .retain(|_, making| Rc::strong_count(making) > 1);
         self.lines.borrow_mut().retain(|_, lines| {
             lines.retain(|line| !line.sender.is_closed() && !is_idle(&line.streams));
             !lines.is_empty()
@@ -273,7 +318,10 @@ impl PoolReturn {
         let mut idle = self.pool.idle.borrow_mut();
         let kept = idle.entry(self.target).or_default();
         if kept.len() < self.max.saturating_mul(BURST_FACTOR) {
-            kept.push(IdleConnection { connection, since: Instant::now() });
+            kept.push(IdleConnection {
+                connection,
+                since: Instant::now(),
+            });
         }
     }
 }
@@ -289,7 +337,9 @@ mod tests {
     const SOON: Duration = Duration::from_secs(10);
 
     fn give_back(pool: &Rc<Pool>, target: &Arc<ConnectTarget>, sender: Sender) {
-        let Sender::Http1(connection) = sender else { unreachable!("in clear, and no HTTP/2") };
+        let Sender::Http1(connection) = sender else {
+            unreachable!("in clear, and no HTTP/2")
+        };
         pool.returning(Arc::clone(target), 1).give_back(connection);
     }
 
@@ -297,20 +347,30 @@ mod tests {
     async fn pooled_connections_are_per_upstream_and_expire() {
         let pooling = async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let target = Arc::new(ConnectTarget::cleartext(listener.local_addr().unwrap().to_string()));
+            let target = Arc::new(ConnectTarget::cleartext(
+                listener.local_addr().unwrap().to_string(),
+            ));
             let other = Arc::new(ConnectTarget::cleartext("127.0.0.1:1"));
             tokio::task::spawn_local(async move {
                 loop {
                     let (mut stream, _) = listener.accept().await.unwrap();
-                    tokio::task::spawn_local(async move { drop(stream.read_to_end(&mut Vec::new()).await) });
+                    tokio::task::spawn_local(async move {
+                        drop(stream.read_to_end(&mut Vec::new()).await)
+                    });
                 }
             });
             let pool = Pool::new(DialMap::default());
-            let made = pool.connection(&target, SOON, 1024, Instant::now()).await.unwrap();
+            let made = pool
+                .connection(&target, SOON, 1024, Instant::now())
+                .await
+                .unwrap();
             assert!(!made.reused);
             give_back(&pool, &target, made.sender);
             assert!(pool.take_pooled(&other, Instant::now()).is_none());
-            let kept = pool.connection(&target, SOON, 1024, Instant::now()).await.unwrap();
+            let kept = pool
+                .connection(&target, SOON, 1024, Instant::now())
+                .await
+                .unwrap();
             assert!(kept.reused && pool.idle.borrow()[&target].is_empty());
             give_back(&pool, &target, kept.sender);
             for entry in pool.idle.borrow_mut().values_mut().flatten() {

@@ -29,7 +29,12 @@ pub(crate) struct RetryBudget {
 impl Default for RetryBudget {
     fn default() -> Self {
         let (current, previous) = (Cell::new(0.0), Cell::new(0.0));
-        Self { window: Cell::new(Instant::now()), current, previous, reserve: Cell::new(RESERVE_MAX) }
+        Self {
+            window: Cell::new(Instant::now()),
+            current,
+            previous,
+            reserve: Cell::new(RESERVE_MAX),
+        }
     }
 }
 
@@ -37,14 +42,18 @@ impl RetryBudget {
     /// Records a request.
     pub(crate) fn deposit(&self, percent: u32, now: Instant) {
         self.advance(now);
-        self.current.set(self.current.get() + f64::from(percent) / 100.0);
+        self.current
+            .set(self.current.get() + f64::from(percent) / 100.0);
     }
 
     /// Returns whether one more attempt is allowed.
     pub(crate) fn withdraw(&self, now: Instant) -> bool {
         self.advance(now);
         let mut sources = [&self.previous, &self.current, &self.reserve].into_iter();
-        sources.find(|tokens| tokens.get() >= 1.0).map(|tokens| tokens.set(tokens.get() - 1.0)).is_some()
+        sources
+            .find(|tokens| tokens.get() >= 1.0)
+            .map(|tokens| tokens.set(tokens.get() - 1.0))
+            .is_some()
     }
 
     fn advance(&self, now: Instant) {
@@ -52,8 +61,11 @@ impl RetryBudget {
             return;
         }
         let (elapsed, tokens) = (now - self.window.replace(now), self.current.take());
-        self.previous.set(if elapsed < 2 * WINDOW { tokens } else { 0.0 });
-        self.reserve.set((self.reserve.get() + elapsed.as_secs_f64() * RESERVE_PER_SECOND).min(RESERVE_MAX));
+        self.previous
+            .set(if elapsed < 2 * WINDOW { tokens } else { 0.0 });
+        self.reserve.set(
+            (self.reserve.get() + elapsed.as_secs_f64() * RESERVE_PER_SECOND).min(RESERVE_MAX),
+        );
     }
 }
 
@@ -68,7 +80,11 @@ mod tests {
             let budget = RetryBudget::default();
             let start = budget.window.get();
             (0..1_000).for_each(|_| budget.deposit(percent, start));
-            let retries = |delay| (0..2_000).filter(|_| budget.withdraw(start + delay * WINDOW)).count();
+            let retries = |delay| {
+                (0..2_000)
+                    .filter(|_| budget.withdraw(start + delay * WINDOW))
+                    .count()
+            };
             assert_eq!(retries(delay), allowed, "{percent} % after {delay} s");
             assert_eq!(retries(delay + 1), 5, "the reserve refills");
         }

@@ -26,8 +26,17 @@ impl Exchange {
         (connection.idle_max, connection.read_limit) =
             (upstream.idle_max, self.attached.waiting.memory.read_limit());
         let body = self.request.body.take();
-        let UpstreamRequest { method, target, headers, .. } = &self.request;
-        let head = http1::RequestHead { method, target, headers };
+        let UpstreamRequest {
+            method,
+            target,
+            headers,
+            ..
+        } = &self.request;
+        let head = http1::RequestHead {
+            method,
+            target,
+            headers,
+        };
         let this = &*self;
         let on_interim = move |cx: &std::task::Context<'_>, response| {
             // HTTP/1.0 has no interim responses (RFC 9110 section 15.2).
@@ -42,11 +51,25 @@ impl Exchange {
         };
         let on_overdue = move || this.record_overdue(route, upstream);
         let response = connection
-            .ask(&head, body, limits, self.table.limits.head_bytes_max, on_interim, on_overdue)
+            .ask(
+                &head,
+                body,
+                limits,
+                self.table.limits.head_bytes_max,
+                on_interim,
+                on_overdue,
+            )
             .await?;
         let max = self.table.limits.idle_per_upstream_max;
-        let returning = self.finish.core.pool.returning(Arc::clone(&upstream.target), max);
-        Ok(UpstreamResponse { response, from: UpstreamBody::Http1(Some((connection, returning))) })
+        let returning = self
+            .finish
+            .core
+            .pool
+            .returning(Arc::clone(&upstream.target), max);
+        Ok(UpstreamResponse {
+            response,
+            from: UpstreamBody::Http1(Some((connection, returning))),
+        })
     }
 
     pub(super) async fn send_http2(
@@ -66,7 +89,11 @@ impl Exchange {
             let begun = Instant::now();
             // A gRPC server sends its head with the first message, and a call has its own deadline.
             if is_grpc && route.response_timeout == DEFAULT_TIMEOUT {
-                if route.failure_rule.as_ref().is_some_and(|rule| rule.latency.is_some()) {
+                if route
+                    .failure_rule
+                    .as_ref()
+                    .is_some_and(|rule| rule.latency.is_some())
+                {
                     upload.response_timeout(begun, route.overdue_after).await;
                     self.record_overdue(route, upstream);
                 }
@@ -100,16 +127,21 @@ impl Exchange {
             Err(error) => error,
         };
         if let Some(unsent) = error.take_message() {
-            return Err(UpstreamError::Unsent(self.request.has_body.then(|| unsent.into_body())));
+            return Err(UpstreamError::Unsent(
+                self.request.has_body.then(|| unsent.into_body()),
+            ));
         }
         // An error in the client's body surfaces as a stream reset.
         if let Some(problem) = upload.fault() {
             return Err(UpstreamError::Body(problem));
         }
         let error = error.into_error();
-        let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
-        if cause.is_some_and(|cause| cause.is_library() && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR))
-        {
+        let cause = error
+            .source()
+            .and_then(|cause| cause.downcast_ref::<h2::Error>());
+        if cause.is_some_and(|cause| {
+            cause.is_library() && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR)
+        }) {
             return Err(ProtocolViolation::Http2.into());
         }
         Err(UpstreamError::Lost(io::Error::other(error)))

@@ -13,7 +13,9 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const CHECK_AFTER: Duration = Duration::from_secs(5);
 
 fn has_type(headers: &HeaderMap, start: &[u8]) -> bool {
-    let found = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().get(..start.len()));
+    let found = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.as_bytes().get(..start.len()));
     found.is_some_and(|found| found.eq_ignore_ascii_case(start))
 }
 
@@ -31,7 +33,11 @@ fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
         Stream::Left(socket) => socket,
         Stream::Right(tls) => tls.get_ref().0,
     };
-    if let Socket::Left(socket) = socket { Some(socket) } else { None }
+    if let Socket::Left(socket) = socket {
+        Some(socket)
+    } else {
+        None
+    }
 }
 
 /// Makes the close of a connection a reset.
@@ -43,24 +49,34 @@ pub(crate) fn reset_on_close(stream: &Stream) {
 pub(crate) fn watch_closely(stream: &Stream, is_close: bool) -> Option<(SocketAddr, SocketAddr)> {
     const SECOND: Duration = Duration::from_secs(1);
     // So many may fail that the kernel closes nothing before the probes have decided.
-    let (time, interval, retries) =
-        if is_close { (SECOND, SECOND, 120) } else { (DEFAULT_TIMEOUT, 75 * SECOND, 9) };
+    let (time, interval, retries) = if is_close {
+        (SECOND, SECOND, 120)
+    } else {
+        (DEFAULT_TIMEOUT, 75 * SECOND, 9)
+    };
     let socket = tcp_socket(stream)?;
-    let keepalive = TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(retries);
+    let keepalive = TcpKeepalive::new()
+        .with_time(time)
+        .with_interval(interval)
+        .with_retries(retries);
     SockRef::from(socket).set_tcp_keepalive(&keepalive).ok()?;
     socket.local_addr().ok().zip(socket.peer_addr().ok())
 }
 
 /// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after a few pings.
 pub(crate) fn watch_upstream(stream: &Stream, version: HttpVersion) {
-    let Some(socket) = tcp_socket(stream) else { return };
+    let Some(socket) = tcp_socket(stream) else {
+        return;
+    };
     let socket = SockRef::from(socket);
     // These calls fail only if the socket is already broken.
     if version == HttpVersion::Http2 {
         // New requests would keep choosing a dead connection, so it must end soon.
         drop(
             socket.set_tcp_keepalive(
-                &TcpKeepalive::new().with_time(CHECK_AFTER).with_interval(CHECK_AFTER / 5),
+                &TcpKeepalive::new()
+                    .with_time(CHECK_AFTER)
+                    .with_interval(CHECK_AFTER / 5),
             ),
         );
         drop(socket.set_tcp_user_timeout(Some(2 * CHECK_AFTER)));

@@ -79,8 +79,12 @@ impl MinimumRate {
     const BYTES_MIN: u32 = 1_024;
 
     fn is_met(&mut self, bytes: u64, waited: Duration, period: Duration) -> bool {
-        self.bytes = self.bytes.saturating_add(bytes.try_into().unwrap_or(u32::MAX));
-        self.waited_ms = self.waited_ms.saturating_add(waited.as_millis().try_into().unwrap_or(u32::MAX));
+        self.bytes = self
+            .bytes
+            .saturating_add(bytes.try_into().unwrap_or(u32::MAX));
+        self.waited_ms = self
+            .waited_ms
+            .saturating_add(waited.as_millis().try_into().unwrap_or(u32::MAX));
         if self.bytes >= Self::BYTES_MIN {
             *self = Self::default();
         }
@@ -107,7 +111,13 @@ impl RequestBody {
     /// A `max` of zero means no limit.
     pub(crate) fn new(inner: ClientBody, max: u64, silence: Duration) -> Self {
         let left = if max == 0 { u64::MAX } else { max };
-        Self { inner: Some(inner), left, max, silence: IdleTimeout::new(silence), ..Self::none() }
+        Self {
+            inner: Some(inner),
+            left,
+            max,
+            silence: IdleTimeout::new(silence),
+            ..Self::none()
+        }
     }
 
     /// Creates an empty body.
@@ -167,14 +177,18 @@ impl Body for RequestBody {
         if !this.returned.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.returned)))));
         }
-        let Some(inner) = &mut this.inner else { return Poll::Ready(None) };
+        let Some(inner) = &mut this.inner else {
+            return Poll::Ready(None);
+        };
         let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) else {
             this.turn(UploadState::Clients);
             if this.rate.is_none() && this.silence.limit() == DEFAULT_TIMEOUT {
                 return Poll::Pending;
             }
             ready!(this.silence.poll_expired(cx));
-            return Poll::Ready(Some(Err(this.fail(BodyError::Silent(this.silence.limit())))));
+            return Poll::Ready(Some(
+                Err(this.fail(BodyError::Silent(this.silence.limit()))),
+            ));
         };
         this.turn(UploadState::Upstreams(Instant::now()));
         let waited = this.silence.elapsed();
@@ -187,7 +201,11 @@ impl Body for RequestBody {
         let size = frame.data_ref().map_or(0, |data| data.len() as u64);
         this.upload.0.bytes.set(this.upload.bytes() + size);
         let period = this.silence.limit().max(DEFAULT_TIMEOUT);
-        if !this.is_end_stream() && this.rate.as_mut().is_some_and(|rate| !rate.is_met(size, waited, period))
+        if !this.is_end_stream()
+            && this
+                .rate
+                .as_mut()
+                .is_some_and(|rate| !rate.is_met(size, waited, period))
         {
             return Poll::Ready(Some(Err(this.fail(BodyError::Slow))));
         }
@@ -203,8 +221,13 @@ impl Body for RequestBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let hint = self.inner.as_ref().map_or_else(|| SizeHint::with_exact(0), ClientBody::size_hint);
-        let exact = hint.exact().map(|left| SizeHint::with_exact(left + self.returned.len() as u64));
+        let hint = self
+            .inner
+            .as_ref()
+            .map_or_else(|| SizeHint::with_exact(0), ClientBody::size_hint);
+        let exact = hint
+            .exact()
+            .map(|left| SizeHint::with_exact(left + self.returned.len() as u64));
         exact.unwrap_or(hint)
     }
 }
@@ -222,6 +245,9 @@ mod tests {
                 .count()
         };
         assert_eq!((parts_passed(1, 30), parts_passed(1, 1)), (1, 59));
-        assert_eq!((parts_passed(20, 1), parts_passed(1_400, 59)), (1_000, 1_000));
+        assert_eq!(
+            (parts_passed(20, 1), parts_passed(1_400, 59)),
+            (1_000, 1_000)
+        );
     }
 }

@@ -4,7 +4,8 @@
 //! on another upstream.
 
 use super::headers::{
-    self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP, named_in_connection,
+    self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP,
+    named_in_connection,
 };
 use crate::route::client_address::Origin;
 use crate::route::edits::{Edits, Values};
@@ -56,9 +57,11 @@ fn source_of(name: &HeaderName) -> HeaderSource {
         "cookie" => HeaderSource::Cookie,
         "x-forwarded-host" => HeaderSource::ForwardedHost,
         "x-forwarded-port" => HeaderSource::ForwardedPort,
-        "content-length" | "expect" | "forwarded" | "x-forwarded-for" | "x-forwarded-proto" | "x-real-ip"
-        | "x-twinsite-trace" => HeaderSource::Ours,
-        name if headers::is_hop_by_hop(name) || imitates_forwarding_header(name) => HeaderSource::Ours,
+        "content-length" | "expect" | "forwarded" | "x-forwarded-for" | "x-forwarded-proto"
+        | "x-real-ip" | "x-twinsite-trace" => HeaderSource::Ours,
+        name if headers::is_hop_by_hop(name) || imitates_forwarding_header(name) => {
+            HeaderSource::Ours
+        }
         _ => HeaderSource::Clients,
     }
 }
@@ -66,19 +69,28 @@ fn source_of(name: &HeaderName) -> HeaderSource {
 /// Whether a name is that of a forwarding header with underscores for dashes. CGI and WSGI servers merge the two.
 fn imitates_forwarding_header(name: &str) -> bool {
     let begins_with = |prefix: &str| {
-        let dashed = name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+        let dashed = name
+            .bytes()
+            .map(|byte| if byte == b'_' { b'-' } else { byte });
         dashed.take(prefix.len()).eq(prefix.bytes())
     };
     name.starts_with('x')
         && name.contains('_')
-        && (begins_with("x-forwarded-") || (name.len() == "x-real-ip".len() && begins_with("x-real-ip")))
+        && (begins_with("x-forwarded-")
+            || (name.len() == "x-real-ip".len() && begins_with("x-real-ip")))
 }
 
 impl UpstreamHeaders {
     /// Builds the headers and applies the route's edits.
-    pub(crate) fn new(headers: HeaderMap, forwarded: ForwardedInfo, edits: Option<(&Edits, Values)>) -> Self {
+    pub(crate) fn new(
+        headers: HeaderMap,
+        forwarded: ForwardedInfo,
+        edits: Option<(&Edits, Values)>,
+    ) -> Self {
         let as_they_came = Self::AsTheyCame(headers, forwarded);
-        let Some((edits, values)) = edits else { return as_they_came };
+        let Some((edits, values)) = edits else {
+            return as_they_came;
+        };
         let mut edited = as_they_came.to_map();
         edits.apply(values, &mut edited);
         Self::Edited(edited)
@@ -126,7 +138,9 @@ impl ForwardedInfo {
             match source_of(name) {
                 HeaderSource::Cookie if self.version == Version::HTTP_2 => cookies += 1,
                 HeaderSource::Clients | HeaderSource::Cookie => give(name, value),
-                HeaderSource::Te => takes_trailers |= headers::lists(headers, &header::TE, "trailers"),
+                HeaderSource::Te => {
+                    takes_trailers |= headers::lists(headers, &header::TE, "trailers")
+                }
                 HeaderSource::ForwardedHost => forwarded_host = Some(value),
                 HeaderSource::ForwardedPort => forwarded_port = Some(value),
                 HeaderSource::Host | HeaderSource::Ours => {}
@@ -145,31 +159,48 @@ impl ForwardedInfo {
         if let Some(kind) = self.upgrade {
             give(
                 &header::CONNECTION,
-                &HeaderValue::from_static(if takes_trailers { "upgrade, TE" } else { "upgrade" }),
+                &HeaderValue::from_static(if takes_trailers {
+                    "upgrade, TE"
+                } else {
+                    "upgrade"
+                }),
             );
-            match headers.get(header::UPGRADE).filter(|_| kind == UpgradeKind::Opaque) {
+            match headers
+                .get(header::UPGRADE)
+                .filter(|_| kind == UpgradeKind::Opaque)
+            {
                 Some(protocol) => give(&header::UPGRADE, protocol),
                 None => give(&header::UPGRADE, &HeaderValue::from_static("websocket")),
             }
         }
         give(&FORWARDED_FOR, &self.address);
         give(&REAL_IP, &self.address);
-        give(&FORWARDED_PROTO, &HeaderValue::from_static(scheme_name(self.origin.scheme)));
+        give(
+            &FORWARDED_PROTO,
+            &HeaderValue::from_static(scheme_name(self.origin.scheme)),
+        );
         let is_believed = |value: &HeaderValue, name: HeaderName| {
-            self.origin.is_trusted && !value.is_empty() && headers.get_all(name).iter().nth(1).is_none()
+            self.origin.is_trusted
+                && !value.is_empty()
+                && headers.get_all(name).iter().nth(1).is_none()
         };
         let forwarded_host = forwarded_host.filter(|value| is_believed(value, FORWARDED_HOST));
         if let Some(host) = forwarded_host.or(host) {
             give(&FORWARDED_HOST, host);
         }
-        let is_port = |value: &HeaderValue| value.to_str().is_ok_and(|port| port.parse::<u16>().is_ok());
+        let is_port =
+            |value: &HeaderValue| value.to_str().is_ok_and(|port| port.parse::<u16>().is_ok());
         let forwarded_port =
             forwarded_port.filter(|value| is_believed(value, FORWARDED_PORT) && is_port(value));
         match forwarded_port {
             Some(port) => give(&FORWARDED_PORT, port),
             None => give(&FORWARDED_PORT, &self.port()),
         }
-        let via = if self.version == Version::HTTP_2 { "2.0 twinsite" } else { "1.1 twinsite" };
+        let via = if self.version == Version::HTTP_2 {
+            "2.0 twinsite"
+        } else {
+            "1.1 twinsite"
+        };
         give(&header::VIA, &HeaderValue::from_static(via));
     }
 
@@ -185,7 +216,11 @@ impl ForwardedInfo {
 
 /// Joins cookie lines. HTTP/2 may send each cookie separately, but HTTP/1.1 allows only one line (RFC 9113 section 8.2.3).
 fn joined_cookies(headers: &HeaderMap) -> HeaderValue {
-    let crumbs: Vec<_> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let crumbs: Vec<_> = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     // Valid values joined by a valid separator are always valid.
     HeaderValue::from_bytes(&crumbs.join(&b"; "[..])).unwrap_or(HeaderValue::from_static(""))
 }
@@ -196,10 +231,25 @@ mod tests {
     use twinsite_model::spec::Scheme;
 
     fn forwarded_info(is_trusted: bool, version: Version) -> ForwardedInfo {
-        let scheme = if is_trusted { Scheme::Https } else { Scheme::Http };
+        let scheme = if is_trusted {
+            Scheme::Https
+        } else {
+            Scheme::Http
+        };
         let client = "192.0.2.7".parse().unwrap();
-        let origin = Origin { client, port: 8080, is_trusted, scheme };
-        ForwardedInfo { origin, address: headers::address(client), host: None, version, upgrade: None }
+        let origin = Origin {
+            client,
+            port: 8080,
+            is_trusted,
+            scheme,
+        };
+        ForwardedInfo {
+            origin,
+            address: headers::address(client),
+            host: None,
+            version,
+            upgrade: None,
+        }
     }
 
     fn passed(pairs: &[(&'static str, &'static str)], forwarded: ForwardedInfo) -> HeaderMap {
@@ -207,7 +257,10 @@ mod tests {
     }
 
     fn all<'a>(map: &'a HeaderMap, name: &str) -> Vec<&'a str> {
-        map.get_all(name).iter().map(|value| value.to_str().unwrap()).collect()
+        map.get_all(name)
+            .iter()
+            .map(|value| value.to_str().unwrap())
+            .collect()
     }
 
     #[test]
@@ -246,7 +299,10 @@ mod tests {
         let map = passed(
             &[
                 ("host", "meet.example.org"),
-                ("connection", "keep-alive, X-Secret, content-length, host, TE"),
+                (
+                    "connection",
+                    "keep-alive, X-Secret, content-length, host, TE",
+                ),
                 ("x-secret", "1"),
                 ("keep-alive", "timeout=5"),
                 ("te", "trailers, deflate"),
@@ -256,22 +312,38 @@ mod tests {
             ],
             forwarded_info(false, Version::HTTP_11),
         );
-        assert_eq!((all(&map, "host"), all(&map, "te")), (vec!["meet.example.org"], vec!["trailers"]));
+        assert_eq!(
+            (all(&map, "host"), all(&map, "te")),
+            (vec!["meet.example.org"], vec!["trailers"])
+        );
         assert_eq!(all(&map, "connection"), ["TE"]);
-        for gone in ["x-secret", "keep-alive", "transfer-encoding", "content-length", "expect"] {
+        for gone in [
+            "x-secret",
+            "keep-alive",
+            "transfer-encoding",
+            "content-length",
+            "expect",
+        ] {
             assert!(!map.contains_key(gone), "{gone}");
         }
     }
 
     #[test]
     fn a_trusted_proxy_sets_scheme_host_and_port() {
-        let forwarded_headers = [("x-forwarded-host", "a.example"), ("x-forwarded-port", "443")];
+        let forwarded_headers = [
+            ("x-forwarded-host", "a.example"),
+            ("x-forwarded-port", "443"),
+        ];
         let host = ("host", "meet.example.org");
         let map = passed(
             &[host, forwarded_headers[0], forwarded_headers[1]],
             forwarded_info(true, Version::HTTP_11),
         );
-        assert_eq!(all(&map, "x-forwarded-for"), ["192.0.2.7"], "the client was identified before");
+        assert_eq!(
+            all(&map, "x-forwarded-for"),
+            ["192.0.2.7"],
+            "the client was identified before"
+        );
         assert_eq!(all(&map, "x-forwarded-proto"), ["https"]);
         for (name, value) in forwarded_headers {
             assert_eq!(all(&map, name), [value]);
@@ -288,11 +360,21 @@ mod tests {
 
     #[test]
     fn cookies_of_http_2_become_one_line() {
-        let cookies = [("cookie", "a=1"), ("cookie", "b=2; c=3"), ("host", "meet.example.org")];
+        let cookies = [
+            ("cookie", "a=1"),
+            ("cookie", "b=2; c=3"),
+            ("host", "meet.example.org"),
+        ];
         let map = passed(&cookies, forwarded_info(false, Version::HTTP_2));
-        assert_eq!((all(&map, "cookie"), all(&map, "via")), (vec!["a=1; b=2; c=3"], vec!["2.0 twinsite"]));
         assert_eq!(
-            all(&passed(&cookies, forwarded_info(false, Version::HTTP_11)), "cookie"),
+            (all(&map, "cookie"), all(&map, "via")),
+            (vec!["a=1; b=2; c=3"], vec!["2.0 twinsite"])
+        );
+        assert_eq!(
+            all(
+                &passed(&cookies, forwarded_info(false, Version::HTTP_11)),
+                "cookie"
+            ),
             ["a=1", "b=2; c=3"]
         );
     }
@@ -304,9 +386,16 @@ mod tests {
             ..forwarded_info(false, Version::HTTP_11)
         };
         let map = passed(
-            &[("host", "x"), ("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")],
+            &[
+                ("host", "x"),
+                ("connection", "keep-alive, Upgrade"),
+                ("upgrade", "WebSocket"),
+            ],
             forwarded,
         );
-        assert_eq!((all(&map, "connection"), all(&map, "upgrade")), (vec!["upgrade"], vec!["websocket"]));
+        assert_eq!(
+            (all(&map, "connection"), all(&map, "upgrade")),
+            (vec!["upgrade"], vec!["websocket"])
+        );
     }
 }

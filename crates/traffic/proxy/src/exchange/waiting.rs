@@ -25,14 +25,24 @@ impl Drop for AbandonGuard<'_> {
 impl Exchange {
     /// Returns how long the request has been waiting for the upstream. A slow upload does not count.
     pub(super) fn waited(&self, since: Instant, now: Instant) -> Duration {
-        let upload = self.attached.counting.as_ref().and_then(|counting| counting.upload.as_ref());
-        now.saturating_duration_since(upload.map_or(since, |upload| upload.upstreams_turn_since(since)))
+        let upload = self
+            .attached
+            .counting
+            .as_ref()
+            .and_then(|counting| counting.upload.as_ref());
+        now.saturating_duration_since(
+            upload.map_or(since, |upload| upload.upstreams_turn_since(since)),
+        )
     }
 
     /// Counts the request when its limit passes, because the response may never come. The request continues.
     #[cold]
     pub(super) fn record_overdue(&self, route: &Route, upstream: &Upstream) {
-        if route.failure_rule.as_ref().is_some_and(|rule| rule.latency.is_some()) {
+        if route
+            .failure_rule
+            .as_ref()
+            .is_some_and(|rule| rule.latency.is_some())
+        {
             self.record_failure(upstream);
             self.finish.record(Outcome::Late);
         } else if !self.request.is_long_poll() {
@@ -51,8 +61,13 @@ impl Exchange {
     fn record_abandoned(&self) {
         let group = &self.finish.context.group;
         let is_closed_here = group.is_leaving() || !group.holds();
-        let limit = stretched(ABANDONED_AFTER, self.table.routes[self.route].response_timeout);
-        if !is_closed_here && self.waited(self.began, Instant::now()) >= limit && !self.request.is_long_poll()
+        let limit = stretched(
+            ABANDONED_AFTER,
+            self.table.routes[self.route].response_timeout,
+        );
+        if !is_closed_here
+            && self.waited(self.began, Instant::now()) >= limit
+            && !self.request.is_long_poll()
         {
             self.finish.record(Outcome::Unanswered);
         }
@@ -65,7 +80,8 @@ impl UpstreamRequest {
         let has = |name| parameter(self.target.query().unwrap_or_default(), name).is_some();
         let mut wants_events = false;
         self.headers.each(|name, value| {
-            wants_events |= name == header::ACCEPT && value.as_bytes().starts_with(b"text/event-stream");
+            wants_events |=
+                name == header::ACCEPT && value.as_bytes().starts_with(b"text/event-stream");
         });
         let is_socket_io = has("EIO") && has("sid") && !self.has_body && self.upgrade.is_none();
         is_socket_io || wants_events || ["timeout", "wait", "watch"].into_iter().any(has)

@@ -70,7 +70,9 @@ impl Record {
             host: host.chars().take(255).collect(),
             path_key: format!(
                 "{:012x}",
-                key[..6].iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte))
+                key[..6]
+                    .iter()
+                    .fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte))
             ),
             route: route.cloned(),
             ..Self::unparsed(origin, version)
@@ -79,8 +81,12 @@ impl Record {
 
     /// Creates the entry of a connection to a TCP route.
     pub(crate) fn of_tcp(client: IpAddr, route: &RouteName) -> Self {
-        let origin =
-            Origin { client: client.to_canonical(), port: 0, is_trusted: false, scheme: Scheme::Http };
+        let origin = Origin {
+            client: client.to_canonical(),
+            port: 0,
+            is_trusted: false,
+            scheme: Scheme::Http,
+        };
         Self {
             scheme: "tcp",
             version: "",
@@ -126,13 +132,20 @@ impl AccessLog {
     pub(crate) fn start(path: &Path) -> io::Result<Self> {
         let file = LogFile::open(path)?;
         let (lines, inbox) = sync_channel(LINES_MAX);
-        std::thread::Builder::new().name("access-log".to_owned()).spawn(move || file.run(&inbox))?;
-        Ok(Self { lines, left_out: Arc::default() })
+        std::thread::Builder::new()
+            .name("access-log".to_owned())
+            .spawn(move || file.run(&inbox))?;
+        Ok(Self {
+            lines,
+            left_out: Arc::default(),
+        })
     }
 
     /// Queues a line, or drops it if the queue is full, so that a slow disk never delays requests.
     pub(crate) fn write(&self, record: &Record) {
-        let Ok(mut line) = serde_json::to_vec(record) else { return };
+        let Ok(mut line) = serde_json::to_vec(record) else {
+            return;
+        };
         line.push(b'\n');
         if self.lines.try_send(line).is_err() {
             self.left_out.fetch_add(1, Ordering::Relaxed);
@@ -150,9 +163,17 @@ struct LogFile {
 
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)?;
+        let file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(FILE_MODE)
+            .open(path)?;
         let inode = file.metadata()?.ino();
-        Ok(Self { path: path.to_owned(), file: BufWriter::new(file), inode })
+        Ok(Self {
+            path: path.to_owned(),
+            file: BufWriter::new(file),
+            inode,
+        })
     }
 
     fn run(mut self, inbox: &Receiver<Vec<u8>>) {
@@ -199,7 +220,12 @@ mod tests {
     fn record(path: &str) -> Record {
         let cluster = ClusterName::new("test").unwrap();
         let client = "192.0.2.7".parse().unwrap();
-        let origin = Origin { client, port: 443, is_trusted: false, scheme: Scheme::Https };
+        let origin = Origin {
+            client,
+            port: 443,
+            is_trusted: false,
+            scheme: Scheme::Https,
+        };
         Record::new(
             origin,
             Version::HTTP_2,
@@ -228,19 +254,28 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("access.log");
         let log = AccessLog::start(&path).unwrap();
-        assert_eq!(path.metadata().unwrap().mode() & 0o007, 0, "other users cannot read it");
+        assert_eq!(
+            path.metadata().unwrap().mode() & 0o007,
+            0,
+            "other users cannot read it"
+        );
         let mut one = record("/secret-room");
         (one.status, one.upstream) = (200, Some("one".parse().unwrap()));
         log.write(&one);
         log.write(&record("/secret-room"));
         log.write(&record("/other"));
         let lines = lines(&path, 3);
-        let parsed: Vec<serde_json::Value> =
-            lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let parsed: Vec<serde_json::Value> = lines
+            .iter()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
         assert!(!lines.concat().contains("secret-room"), "{lines:?}");
         assert_eq!(parsed[0]["path_key"], parsed[1]["path_key"]);
         assert_ne!(parsed[0]["path_key"], parsed[2]["path_key"]);
-        assert_eq!((parsed[0]["status"].as_u64(), parsed[0]["upstream"].as_str()), (Some(200), Some("one")));
+        assert_eq!(
+            (parsed[0]["status"].as_u64(), parsed[0]["upstream"].as_str()),
+            (Some(200), Some("one"))
+        );
         assert_eq!(parsed[0]["client"], "192.0.2.7");
     }
 

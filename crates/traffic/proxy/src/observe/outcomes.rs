@@ -39,7 +39,12 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    const FAILURES: [Self; 4] = [Self::ErrorStatus, Self::Unavailable, Self::Late, Self::Unanswered];
+    const FAILURES: [Self; 4] = [
+        Self::ErrorStatus,
+        Self::Unavailable,
+        Self::Late,
+        Self::Unanswered,
+    ];
 
     pub(crate) const fn of_status(status: StatusCode) -> Self {
         match status.as_u16() {
@@ -109,7 +114,10 @@ impl IndexMut<Outcome> for OutcomeCounts {
 
 impl AddAssign for OutcomeCounts {
     fn add_assign(&mut self, other: Self) {
-        self.0.iter_mut().zip(other.0).for_each(|(sum, more)| *sum += more);
+        self.0
+            .iter_mut()
+            .zip(other.0)
+            .for_each(|(sum, more)| *sum += more);
     }
 }
 

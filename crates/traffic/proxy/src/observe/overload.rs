@@ -35,14 +35,22 @@ impl OverloadRecord {
         let now = Instant::now();
         match &mut *self.0.lock() {
             Some(known) if now < known.noted_at + HOLD => known.last_at = now,
-            known => *known = Some(Overload { limit, client: client(), noted_at: now, last_at: now }),
+            known => {
+                *known = Some(Overload {
+                    limit,
+                    client: client(),
+                    noted_at: now,
+                    last_at: now,
+                })
+            }
         }
     }
 
     /// Returns one line with cause and remedy while the overload lasts.
     pub(crate) fn describe(&self) -> Option<String> {
         let known = *self.0.lock();
-        let Overload { limit, client, .. } = known.filter(|known| known.last_at.elapsed() < HOLD)?;
+        let Overload { limit, client, .. } =
+            known.filter(|known| known.last_at.elapsed() < HOLD)?;
         let (what, remedy) = match limit {
             Limit::Connections => ("connections", "raise proxy.connections_max"),
             Limit::Descriptors => ("open files", "raise LimitNOFILE of the node's unit"),

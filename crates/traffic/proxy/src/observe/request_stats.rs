@@ -10,11 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Upper bounds of the duration buckets, in microseconds. One extra bucket holds longer durations.
-const BUCKETS: [u64; 12] =
-    [500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000];
+const BUCKETS: [u64; 12] = [
+    500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000,
+    10_000_000,
+];
 /// The bucket bounds as Prometheus labels, in seconds.
-const BUCKET_NAMES: [&str; BUCKETS.len() + 1] =
-    ["0.0005", "0.001", "0.0025", "0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "1", "2.5", "10", "+Inf"];
+const BUCKET_NAMES: [&str; BUCKETS.len() + 1] = [
+    "0.0005", "0.001", "0.0025", "0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "1", "2.5", "10",
+    "+Inf",
+];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// One core's counters.
@@ -30,7 +34,10 @@ struct Slot {
 
 /// Adds to a counter that has only one writer.
 fn add(number: &AtomicU64, more: u64) {
-    number.store(number.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
+    number.store(
+        number.load(Ordering::Relaxed).wrapping_add(more),
+        Ordering::Relaxed,
+    );
 }
 
 /// The statistics of one route or upstream.
@@ -54,18 +61,29 @@ pub(crate) struct RequestSample {
 
 impl RequestStats {
     pub(crate) fn new(cores: usize) -> Self {
-        Self { cores: (0..cores).map(|_| Slot::default()).collect() }
+        Self {
+            cores: (0..cores).map(|_| Slot::default()).collect(),
+        }
     }
 
     /// Counts a request. Only the core with this number may call this.
     pub(crate) fn count(&self, core: usize, counts: RequestSample) {
-        let Some(slot) = self.cores.get(core) else { return };
+        let Some(slot) = self.cores.get(core) else {
+            return;
+        };
         // No response means that the client left or the lease ended.
-        let status = if counts.status == 0 { 499 } else { counts.status };
+        let status = if counts.status == 0 {
+            499
+        } else {
+            counts.status
+        };
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         add(&slot.answers[class], 1);
         let microseconds = u64::try_from(counts.duration.as_micros()).unwrap_or(u64::MAX);
-        add(&slot.durations[BUCKETS.partition_point(|end| *end < microseconds)], 1);
+        add(
+            &slot.durations[BUCKETS.partition_point(|end| *end < microseconds)],
+            1,
+        );
         add(&slot.microseconds, microseconds);
         add(&slot.bytes_in, counts.bytes_in);
         add(&slot.bytes_out, counts.bytes_out);
@@ -73,13 +91,18 @@ impl RequestStats {
 
     /// Counts the bytes of a TCP route's connection. Only the core with this number may call this.
     pub(crate) fn count_bytes(&self, core: usize, bytes_in: u64, bytes_out: u64) {
-        let Some(slot) = self.cores.get(core) else { return };
+        let Some(slot) = self.cores.get(core) else {
+            return;
+        };
         add(&slot.bytes_in, bytes_in);
         add(&slot.bytes_out, bytes_out);
     }
 
     fn sum(&self, of: impl Fn(&Slot) -> &AtomicU64) -> u64 {
-        self.cores.iter().map(|slot| of(slot).load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
+        self.cores
+            .iter()
+            .map(|slot| of(slot).load(Ordering::Relaxed))
+            .fold(0, u64::wrapping_add)
     }
 
     /// Returns the response counts by status class.
@@ -114,7 +137,9 @@ impl StatsRegistry {
     /// Returns the statistics for a name, creating them if needed.
     pub(crate) fn of(&self, name: &str, cores: usize) -> Arc<RequestStats> {
         let mut all = self.all();
-        let tally = all.entry(name.to_owned()).or_insert_with(|| Arc::new(RequestStats::new(cores)));
+        let tally = all
+            .entry(name.to_owned())
+            .or_insert_with(|| Arc::new(RequestStats::new(cores)));
         Arc::clone(tally)
     }
 
@@ -136,7 +161,11 @@ impl StatsRegistry {
                 microseconds: stats.sum(|slot| &slot.microseconds),
             }
         };
-        self.all().clone().into_iter().map(|(name, stats)| (name, totals(&stats))).collect()
+        self.all()
+            .clone()
+            .into_iter()
+            .map(|(name, stats)| (name, totals(&stats)))
+            .collect()
     }
 
     /// Renders the Prometheus text format, version 0.0.4. `kind` is `route` or `upstream`.
@@ -154,11 +183,19 @@ impl StatsRegistry {
         for (label, tally) in &all {
             let counts = tally.durations();
             for (end, count) in BUCKET_NAMES.iter().zip(counts) {
-                page.line(&format!("{name}_bucket"), &[(kind, label), ("le", end)], count);
+                page.line(
+                    &format!("{name}_bucket"),
+                    &[(kind, label), ("le", end)],
+                    count,
+                );
             }
             let sum = Duration::from_micros(tally.sum(|slot| &slot.microseconds)).as_secs_f64();
             page.line(&format!("{name}_sum"), &[(kind, label)], sum);
-            page.line(&format!("{name}_count"), &[(kind, label)], counts[BUCKETS.len()]);
+            page.line(
+                &format!("{name}_count"),
+                &[(kind, label)],
+                counts[BUCKETS.len()],
+            );
         }
         if kind == "upstream" {
             return; // bodies are counted once, with their route
@@ -166,8 +203,16 @@ impl StatsRegistry {
         let name = format!("twinsite_{kind}_bytes_total");
         page.begin(&name, "counter");
         for (label, tally) in &all {
-            page.line(&name, &[(kind, label), ("direction", &"in")], tally.sum(|slot| &slot.bytes_in));
-            page.line(&name, &[(kind, label), ("direction", &"out")], tally.sum(|slot| &slot.bytes_out));
+            page.line(
+                &name,
+                &[(kind, label), ("direction", &"in")],
+                tally.sum(|slot| &slot.bytes_in),
+            );
+            page.line(
+                &name,
+                &[(kind, label), ("direction", &"out")],
+                tally.sum(|slot| &slot.bytes_out),
+            );
         }
     }
 }
@@ -177,7 +222,12 @@ mod tests {
     use super::*;
 
     fn took(milliseconds: u64, status: u16) -> RequestSample {
-        RequestSample { status, duration: Duration::from_millis(milliseconds), bytes_in: 1, bytes_out: 10 }
+        RequestSample {
+            status,
+            duration: Duration::from_millis(milliseconds),
+            bytes_in: 1,
+            bytes_out: 10,
+        }
     }
 
     #[test]

@@ -13,7 +13,11 @@ impl Proxy {
 
     /// Returns one line with cause and remedy while the node rejects clients at one of its limits, or clients guess passwords.
     pub fn overload(&self) -> Option<String> {
-        self.inner.admission.overload.describe().or_else(|| self.inner.passwords.describe_guessing())
+        self.inner
+            .admission
+            .overload
+            .describe()
+            .or_else(|| self.inner.passwords.describe_guessing())
     }
 
     /// Returns the number of connections to upstreams that have found no free port on this host.
@@ -24,8 +28,10 @@ impl Proxy {
     /// Returns the upstreams that this node avoids at present, because its requests to them failed.
     pub fn ejected(&self) -> BTreeSet<UpstreamName> {
         let table = self.inner.table.load();
-        let upstreams =
-            table.upstreams.iter().filter(|it| table.ejects() && it.load.outlier_detector.is_ejected());
+        let upstreams = table
+            .upstreams
+            .iter()
+            .filter(|it| table.ejects() && it.load.outlier_detector.is_ejected());
         upstreams.map(|upstream| upstream.name.clone()).collect()
     }
 }

@@ -32,7 +32,9 @@ impl AddressGroups {
     }
 
     fn set_phase(&self, phase: Phase) {
-        self.both().into_iter().for_each(|group| group.set_phase(phase));
+        self.both()
+            .into_iter()
+            .for_each(|group| group.set_phase(phase));
     }
 }
 
@@ -52,39 +54,75 @@ impl Proxy {
         authority: &Arc<dyn LeaseCheck>,
     ) {
         let table = self.inner.table.load();
-        let Some(core) = self.inner.cores.least_busy() else { return };
+        let Some(core) = self.inner.cores.least_busy() else {
+            return;
+        };
         let ends = Endpoints { client, server };
-        let role = table.port_role(table.scheme_at(authority.ip(), server.port()), server.port());
-        self.inner.clients.note(authority.ip(), server.port(), client.ip());
+        let role = table.port_role(
+            table.scheme_at(authority.ip(), server.port()),
+            server.port(),
+        );
+        self.inner
+            .clients
+            .note(authority.ip(), server.port(), client.ip());
         let is_clear = role == PortRole::Http;
-        let Some(permit) =
-            self.inner.admission.acquire(&core.taken, &stream, client.ip(), &table.limits, is_clear)
-        else {
+        let Some(permit) = self.inner.admission.acquire(
+            &core.taken,
+            &stream,
+            client.ip(),
+            &table.limits,
+            is_clear,
+        ) else {
             return;
         };
         let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
         let (group, counted) = self.join_group(authority, is_remote && !permit.is_for_rejection());
-        let open = self.inner.connections.track((client, server.port()), &group);
-        core.give(AcceptedConnection { stream, ends, role, group, counted, permit, open });
+        let open = self
+            .inner
+            .connections
+            .track((client, server.port()), &group);
+        core.give(AcceptedConnection {
+            stream,
+            ends,
+            role,
+            group,
+            counted,
+            permit,
+            open,
+        });
     }
 
     /// Counts the connection under the lock, so that it cannot join a group that is being detached.
-    fn join_group(&self, authority: &Arc<dyn LeaseCheck>, is_keepable: bool) -> (Arc<Group>, CountGuard) {
+    fn join_group(
+        &self,
+        authority: &Arc<dyn LeaseCheck>,
+        is_keepable: bool,
+    ) -> (Arc<Group>, CountGuard) {
         let join = |groups: &AddressGroups| {
-            let group = if is_keepable { &groups.keepable } else { &groups.transient };
+            let group = if is_keepable {
+                &groups.keepable
+            } else {
+                &groups.transient
+            };
             (Arc::clone(group), group.count(CounterKind::Connection))
         };
         let mut floating = self.floating();
         if let Some(groups) = floating.groups.get(authority.ip()) {
-            let same =
-                groups.keepable.authority.as_ref().is_some_and(|known| known.token() == authority.token());
+            let same = groups
+                .keepable
+                .authority
+                .as_ref()
+                .is_some_and(|known| known.token() == authority.token());
             if same && !matches!(groups.keepable.phase(), Phase::Closed(_)) {
                 return join(groups);
             }
             groups.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
         let [keepable, transient] = [(); 2].map(|()| Group::new(Some(Arc::clone(authority))));
-        let groups = AddressGroups { keepable, transient };
+        let groups = AddressGroups {
+            keepable,
+            transient,
+        };
         if floating.drains.contains(authority.ip()) {
             groups.set_phase(Phase::Draining(None));
         }
@@ -102,7 +140,10 @@ impl Proxy {
     pub fn drain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.insert(ip.clone());
-        if let Some(groups) = floating.groups.get(ip).filter(|groups| groups.keepable.phase() == Phase::Open)
+        if let Some(groups) = floating
+            .groups
+            .get(ip)
+            .filter(|groups| groups.keepable.phase() == Phase::Open)
         {
             groups.set_phase(Phase::Draining(None));
         }
@@ -111,8 +152,13 @@ impl Proxy {
     /// Waits until a floating IP has no request other than event streams. With `keeps`, the requests that a handover
     /// takes do not count.
     pub async fn drained(&self, ip: &FloatingIpName, keeps: bool) {
-        let load =
-            || if keeps { self.groups(ip).map(|it| it.transient.load()) } else { Some(self.in_flight(ip)) };
+        let load = || {
+            if keeps {
+                self.groups(ip).map(|it| it.transient.load())
+            } else {
+                Some(self.in_flight(ip))
+            }
+        };
         while load().is_some_and(|load| load.requests > load.event_streams) {
             tokio::time::sleep(DRAIN_POLL).await;
         }
@@ -122,8 +168,10 @@ impl Proxy {
     pub fn undrain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.remove(ip);
-        if let Some(groups) =
-            floating.groups.get(ip).filter(|it| matches!(it.keepable.phase(), Phase::Draining(_)))
+        if let Some(groups) = floating
+            .groups
+            .get(ip)
+            .filter(|it| matches!(it.keepable.phase(), Phase::Draining(_)))
         {
             groups.set_phase(Phase::Open);
         }
@@ -131,7 +179,11 @@ impl Proxy {
 
     /// Returns the counts of open connections, requests and tunnels at a floating IP.
     pub fn in_flight(&self, ip: &FloatingIpName) -> ConnectionCounts {
-        self.groups(ip).iter().flat_map(AddressGroups::both).map(|group| group.load()).sum()
+        self.groups(ip)
+            .iter()
+            .flat_map(AddressGroups::both)
+            .map(|group| group.load())
+            .sum()
     }
 
     /// Closes all connections of a floating IP, except kept ones. Aborts those that have not closed gracefully within `timeout`,
@@ -140,10 +192,16 @@ impl Proxy {
     /// Returns only when no socket is left, however long that takes. Reporting an open socket as closed would
     /// let two nodes respond.
     pub async fn close_floating(&self, ip: &FloatingIpName, closing: CloseMode, timeout: Duration) {
-        let Some(groups) = self.groups(ip) else { return };
+        let Some(groups) = self.groups(ip) else {
+            return;
+        };
         close_groups(&groups.both(), closing, timeout).await;
         let mut floating = self.floating();
-        if floating.groups.get(ip).is_some_and(|known| Arc::ptr_eq(&known.transient, &groups.transient)) {
+        if floating
+            .groups
+            .get(ip)
+            .is_some_and(|known| Arc::ptr_eq(&known.transient, &groups.transient))
+        {
             floating.groups.remove(ip);
         }
     }
@@ -159,8 +217,14 @@ pub(super) async fn close_groups(groups: &[&Arc<Group>], closing: CloseMode, tim
             group.empty().await;
         }
     };
-    if tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), close(closing)).await.is_err() {
-        let left = groups.iter().map(|group| group.load().connections).sum::<u32>();
+    if tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), close(closing))
+        .await
+        .is_err()
+    {
+        let left = groups
+            .iter()
+            .map(|group| group.load().connections)
+            .sum::<u32>();
         tracing::warn!(left, "connections did not close in time; aborting them");
         close(CloseMode::Involuntary).await;
     }

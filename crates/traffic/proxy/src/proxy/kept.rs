@@ -34,7 +34,10 @@ impl AdoptedTunnel {
     /// Whether an own tunnel would be closed now.
     pub fn must_close(&self) -> bool {
         *self.upstream.load.given_up.borrow()
-            || self.room.as_ref().is_some_and(|room| room.close_signal.is_sent())
+            || self
+                .room
+                .as_ref()
+                .is_some_and(|room| room.close_signal.is_sent())
     }
 }
 
@@ -42,13 +45,19 @@ impl Proxy {
     /// Returns the sockets that a handover of this floating IP still has to bind. While the calls repeat, no connection
     /// closes before its socket is bound.
     pub fn unbound_sockets(&self, ip: &FloatingIpName) -> Vec<FloatingSocket> {
-        self.groups(ip).map(|groups| groups.keepable.unbound_sockets()).unwrap_or_default()
+        self.groups(ip)
+            .map(|groups| groups.keepable.unbound_sockets())
+            .unwrap_or_default()
     }
 
     /// Lets the connections of a floating IP outlive its lease, if all their sockets are bound. Returns whether it did.
     pub fn keep_floating(&self, ip: &FloatingIpName) -> bool {
         let floating = &mut *self.floating();
-        let Some(current) = floating.groups.get_mut(ip).map(|groups| &mut groups.keepable) else {
+        let Some(current) = floating
+            .groups
+            .get_mut(ip)
+            .map(|groups| &mut groups.keepable)
+        else {
             return true;
         };
         if matches!(current.phase(), Phase::Closed(_)) || !current.detach() {
@@ -56,10 +65,18 @@ impl Proxy {
         }
         let next = Group::new(current.authority.clone());
         next.set_phase(current.phase());
-        let (group, ip, since) = (std::mem::replace(current, next), Some(ip.clone()), Instant::now());
+        let (group, ip, since) = (
+            std::mem::replace(current, next),
+            Some(ip.clone()),
+            Instant::now(),
+        );
         // Idle connections stay for now. Their close would wait for the next owner, and cross requests on its way.
         group.set_phase(Phase::Draining(None));
-        floating.kept.iter_mut().filter(|kept| kept.ip == ip).for_each(|kept| kept.since = since);
+        floating
+            .kept
+            .iter_mut()
+            .filter(|kept| kept.ip == ip)
+            .for_each(|kept| kept.since = since);
         floating.kept.push(KeptGroup { ip, group, since });
         true
     }
@@ -77,7 +94,11 @@ impl Proxy {
     pub async fn retire(&self) {
         self.stop_accepting().await;
         let group = Arc::clone(&self.inner.own);
-        self.floating().kept.push(KeptGroup { ip: None, group, since: Instant::now() });
+        self.floating().kept.push(KeptGroup {
+            ip: None,
+            group,
+            since: Instant::now(),
+        });
         // Without its node, this process cannot place the room of a further request.
         self.close_kept_idle(Duration::ZERO);
     }
@@ -108,11 +129,16 @@ impl Proxy {
 
     /// Returns the number of tunnels at each place.
     pub fn tunnel_places(&self) -> BTreeMap<TunnelPlace, u32> {
-        let mut places: BTreeMap<_, _> =
-            self.connections().into_iter().map(|(name, count)| ((name, None), count)).collect();
+        let mut places: BTreeMap<_, _> = self
+            .connections()
+            .into_iter()
+            .map(|(name, count)| ((name, None), count))
+            .collect();
         for (room, upstream) in self.live_rooms() {
             *places.entry((upstream.clone(), Some(room))).or_default() += 1;
-            places.entry((upstream, None)).and_modify(|count| *count = count.saturating_sub(1));
+            places
+                .entry((upstream, None))
+                .and_modify(|count| *count = count.saturating_sub(1));
         }
         places.retain(|_, count| *count > 0);
         places
@@ -125,22 +151,42 @@ impl Proxy {
 
     /// Returns the number of running requests that a move of any floating IP would keep or close.
     pub fn floating_requests(&self) -> u32 {
-        self.floating().groups.values().map(|groups| groups.keepable.load().requests).sum()
+        self.floating()
+            .groups
+            .values()
+            .map(|groups| groups.keepable.load().requests)
+            .sum()
     }
 
     /// Returns the upstreams with a request or a tunnel, each with the time since a tunnel last got data from it.
     pub fn upstream_silences(&self) -> Vec<(UpstreamName, Duration)> {
         let table = self.inner.table.load();
-        let used = table.upstreams.iter().filter(|upstream| upstream.load.open.load(Ordering::Relaxed) > 0);
-        used.map(|upstream| (upstream.name.clone(), upstream.load.loss.silence(coarse_now()))).collect()
+        let used = table
+            .upstreams
+            .iter()
+            .filter(|upstream| upstream.load.open.load(Ordering::Relaxed) > 0);
+        used.map(|upstream| {
+            (
+                upstream.name.clone(),
+                upstream.load.loss.silence(coarse_now()),
+            )
+        })
+        .collect()
     }
 
     /// Counts the data that an earlier process has got from an upstream. Returns whether that upstream is lost or removed.
     pub fn adopt_activity(&self, name: &UpstreamName, silence: Duration) -> bool {
-        self.inner.table.load().upstream(name).is_none_or(|upstream| {
-            upstream.load.loss.received(coarse_now().saturating_sub(silence));
-            upstream.load.is_lost()
-        })
+        self.inner
+            .table
+            .load()
+            .upstream(name)
+            .is_none_or(|upstream| {
+                upstream
+                    .load
+                    .loss
+                    .received(coarse_now().saturating_sub(silence));
+                upstream.load.is_lost()
+            })
     }
 
     /// Takes the successor's verdict on all upstreams. The quiet streams of a lost one end.
@@ -153,14 +199,23 @@ impl Proxy {
     /// Counts a tunnel of an earlier process. Returns `None` if its upstream is unknown.
     pub fn adopt_tunnel(&self, (name, room): &TunnelPlace) -> Option<AdoptedTunnel> {
         let upstream = self.inner.table.load().upstream(name)?.load.open(true);
-        Some(AdoptedTunnel { upstream, room: room.map(|room| self.inner.live.register(room, name, None)) })
+        Some(AdoptedTunnel {
+            upstream,
+            room: room.map(|room| self.inner.live.register(room, name, None)),
+        })
     }
 
     /// Closes a room's tunnels to an upstream, or without a room all of them.
     pub fn close_tunnels(&self, (name, room): &TunnelPlace) {
         match room {
             Some(room) => self.inner.live.close(*room, |upstream| upstream == name),
-            None => self.inner.table.load().upstream(name).iter().for_each(|it| it.load.set_given_up(true)),
+            None => self
+                .inner
+                .table
+                .load()
+                .upstream(name)
+                .iter()
+                .for_each(|it| it.load.set_given_up(true)),
         }
     }
 }

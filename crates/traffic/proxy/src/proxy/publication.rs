@@ -31,19 +31,28 @@ impl Proxy {
     pub fn publish(&self, state: &State) {
         let mut reviews = self.reviews();
         let former = self.inner.table.load_full();
-        let TableUpdate { table, affected, is_rebuilt, affects_tls } =
-            former.updated(state, &self.inner.stats);
+        let TableUpdate {
+            table,
+            affected,
+            is_rebuilt,
+            affects_tls,
+        } = former.updated(state, &self.inner.stats);
         if affects_tls {
             self.inner.tls.follow(&table);
         }
         let upstreams = || affected.iter().map(|index| &table.upstreams[*index]);
         for upstream in upstreams() {
-            upstream.load.apply_verdict(state.verdict(&upstream.name), table.health.slow_start.0);
+            upstream
+                .load
+                .apply_verdict(state.verdict(&upstream.name), table.health.slow_start.0);
         }
         self.inner.table.store(Arc::new(table.clone()));
         upstreams().for_each(|upstream| upstream.load.set_given_up(table.gives_up(upstream)));
         if is_rebuilt {
-            let removed = former.upstreams.iter().filter(|upstream| table.upstream(&upstream.name).is_none());
+            let removed = former
+                .upstreams
+                .iter()
+                .filter(|upstream| table.upstream(&upstream.name).is_none());
             removed.for_each(|upstream| upstream.load.set_given_up(true));
             reviews.changed.clear();
         }
@@ -59,8 +68,11 @@ impl Proxy {
     ) -> Vec<(std::net::SocketAddr, std::net::SocketAddr)> {
         const SAMPLE: usize = 8;
         let table = self.inner.table.load();
-        let Some(load) = table.upstream(name).map(|upstream| &upstream.load) else { return Vec::new() };
-        load.given_up.send_if_modified(|_| load.loss.set_doubt(is_doubted));
+        let Some(load) = table.upstream(name).map(|upstream| &upstream.load) else {
+            return Vec::new();
+        };
+        load.given_up
+            .send_if_modified(|_| load.loss.set_doubt(is_doubted));
         load.loss.watched(SAMPLE)
     }
 
@@ -75,12 +87,18 @@ impl Proxy {
         let table = self.inner.table.load();
         let mut due = std::mem::take(&mut reviews.changed);
         due.extend(probed.filter_map(|name| Some(table.upstream(name)?.index)));
-        let in_turn = table.unhealthy.range(reviews.next..).chain(table.unhealthy.range(..reviews.next));
+        let in_turn = table
+            .unhealthy
+            .range(reviews.next..)
+            .chain(table.unhealthy.range(..reviews.next));
         for (index, ()) in in_turn.take(REVIEWED_IN_TURN) {
             due.insert(*index);
             reviews.next = index + 1;
         }
-        for index in due.into_iter().filter(|index| table.unhealthy.contains_key(index)) {
+        for index in due
+            .into_iter()
+            .filter(|index| table.unhealthy.contains_key(index))
+        {
             let upstream = &table.upstreams[index];
             let was_lost = upstream.load.is_lost();
             upstream.load.loss.review(probes(&upstream.name));

@@ -16,7 +16,11 @@ const HANDSHAKES_END: Duration = Duration::from_millis(2);
 impl Proxy {
     /// Sets whether responses at this node's own addresses ask clients to reconnect.
     pub fn set_draining(&self, draining: bool) {
-        let phase = if draining { Phase::Draining(Some(Duration::from_secs(1))) } else { Phase::Open };
+        let phase = if draining {
+            Phase::Draining(Some(Duration::from_secs(1)))
+        } else {
+            Phase::Open
+        };
         self.inner.own.set_phase(phase);
     }
 

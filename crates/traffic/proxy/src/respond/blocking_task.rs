@@ -59,12 +59,20 @@ impl BlockingTask {
     }
 
     async fn advance(self: Box<Self>) -> Dispatch {
-        let Self { work, table, began, mut attached, finish } = *self;
+        let Self {
+            work,
+            table,
+            began,
+            mut attached,
+            finish,
+        } = *self;
         let response = match work {
             BlockingWork::Lookup(waiting) => {
                 let (request, mut memo) = *waiting;
                 match within(LOOKUP_TIMEOUT, memo.files.resolve()).await {
-                    Ok(()) => return forward::dispatch(request, memo, table, began, attached, finish),
+                    Ok(()) => {
+                        return forward::dispatch(request, memo, table, began, attached, finish);
+                    }
                     Err(error) => {
                         failure(&error, &mut attached).map(|text| ResponseBody::own(text, attached))
                     }
@@ -85,10 +93,17 @@ impl BlockingTask {
             BlockingWork::Serve(route, request) => {
                 let route = &table.routes[route];
                 match within(route.response_timeout, request.answer()).await {
-                    Ok(response) => response.map(|file| body(file, route.body_idle_timeout, attached)),
+                    Ok(response) => {
+                        response.map(|file| body(file, route.body_idle_timeout, attached))
+                    }
                     Err(error) => {
-                        error_page::respond(&finish.core, route, failure(&error, &mut attached), attached)
-                            .await
+                        error_page::respond(
+                            &finish.core,
+                            route,
+                            failure(&error, &mut attached),
+                            attached,
+                        )
+                        .await
                     }
                 }
             }
@@ -103,7 +118,9 @@ async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>)
 
 fn body(file: Option<FileBody>, idle_timeout: Duration, attached: ResponseGuards) -> ResponseBody {
     match file {
-        Some(file) => ResponseBody::upstream(UpstreamBody::File(Box::new(file)), idle_timeout, attached),
+        Some(file) => {
+            ResponseBody::upstream(UpstreamBody::File(Box::new(file)), idle_timeout, attached)
+        }
         None => ResponseBody::own(Bytes::new(), attached),
     }
 }

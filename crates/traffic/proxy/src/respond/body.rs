@@ -53,7 +53,15 @@ impl RequestAccounting {
         let bytes_in = self.upload.as_ref().map_or(0, Upload::bytes);
         let duration = now.saturating_duration_since(self.began);
         let (status, bytes_out) = (self.status, self.bytes_out);
-        self.tally.count(self.core, RequestSample { status, duration, bytes_in, bytes_out });
+        self.tally.count(
+            self.core,
+            RequestSample {
+                status,
+                duration,
+                bytes_in,
+                bytes_out,
+            },
+        );
         if let Some(logged) = self.logged {
             let (mut record, log) = *logged;
             record.duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
@@ -90,7 +98,8 @@ impl ResponseGuards {
     #[inline]
     fn poll_read_limit(&self, cx: &Context<'_>) -> Poll<Option<usize>> {
         let (waiting, limit) = (&self.waiting, self.waiting.memory.read_limit());
-        if limit.is_some() && self.stream.is_none() && waiting.unflushed.load(Ordering::Relaxed) > 0 {
+        if limit.is_some() && self.stream.is_none() && waiting.unflushed.load(Ordering::Relaxed) > 0
+        {
             ready!(waiting.outbox.poll_flushed());
             waiting.outbox.request_flush(cx);
             return Poll::Pending;
@@ -100,7 +109,11 @@ impl ResponseGuards {
 
     /// Adds the reason for a failure to the access log entry.
     pub(crate) fn log_error(&mut self, error: &dyn Display) {
-        if let Some(logged) = self.counting.as_mut().and_then(|counting| counting.logged.as_mut()) {
+        if let Some(logged) = self
+            .counting
+            .as_mut()
+            .and_then(|counting| counting.logged.as_mut())
+        {
             logged.0.error = Some(error.to_string());
         }
     }
@@ -153,7 +166,10 @@ pub(crate) enum UpstreamBody {
     /// A connection that this request holds until the body ends; `None` once it is back in the pool.
     Http1(Option<(Box<Http1Connection>, PoolReturn)>),
     /// An HTTP/2 body, and the guard that counts its stream on the connection.
-    Http2(Incoming, #[allow(dead_code, reason = "it counts until it is dropped")] StreamGuard),
+    Http2(
+        Incoming,
+        #[allow(dead_code, reason = "it counts until it is dropped")] StreamGuard,
+    ),
     File(Box<FileBody>),
 }
 
@@ -177,18 +193,24 @@ impl UpstreamBody {
     /// Counts the bytes that can collect here until the next poll.
     #[inline]
     fn charge_backlog(&self, backlog: &mut Option<Charge>, attached: &ResponseGuards) {
-        let within = |left: u64, max: usize| usize::try_from(left).map_or(max, |left| left.min(max));
+        let within =
+            |left: u64, max: usize| usize::try_from(left).map_or(max, |left| left.min(max));
         let bytes = match self {
-            Self::Http1(held) => held.as_ref().map_or(0, |(connection, _)| connection.buffered()),
-            Self::Http2(inner, _) => {
-                within(inner.size_hint().upper().unwrap_or(u64::MAX), STREAM_WINDOW_BYTES as usize)
-            }
+            Self::Http1(held) => held
+                .as_ref()
+                .map_or(0, |(connection, _)| connection.buffered()),
+            Self::Http2(inner, _) => within(
+                inner.size_hint().upper().unwrap_or(u64::MAX),
+                STREAM_WINDOW_BYTES as usize,
+            ),
             Self::File(file) => 2 * within(file.left, file.read_bytes),
         };
         match backlog {
             Some(charge) if matches!(self, Self::File(_)) => charge.raise(bytes),
             Some(charge) => charge.set(bytes),
-            None if bytes >= BACKLOG_BYTES_MIN => *backlog = Some(attached.waiting.memory.charge(bytes)),
+            None if bytes >= BACKLOG_BYTES_MIN => {
+                *backlog = Some(attached.waiting.memory.charge(bytes))
+            }
             None => {}
         }
     }
@@ -196,7 +218,9 @@ impl UpstreamBody {
     /// Returns the connection to the pool once the body has ended.
     fn give_back_at_end(&mut self) {
         if let Self::Http1(held) = self
-            && held.as_mut().is_some_and(|(connection, _)| connection.has_ended())
+            && held
+                .as_mut()
+                .is_some_and(|(connection, _)| connection.has_ended())
             && let Some((connection, returning)) = held.take()
         {
             returning.give_back(connection);
@@ -214,7 +238,9 @@ impl UpstreamBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Http1(held) => {
-                let left = held.as_ref().map_or(Some(0), |(connection, _)| connection.left());
+                let left = held
+                    .as_ref()
+                    .map_or(Some(0), |(connection, _)| connection.left());
                 left.map_or_else(SizeHint::default, SizeHint::with_exact)
             }
             Self::Http2(inner, _) => inner.size_hint(),
@@ -225,23 +251,43 @@ impl UpstreamBody {
 
 impl ResponseBody {
     pub(crate) fn own(bytes: Bytes, attached: ResponseGuards) -> Self {
-        Self { source: Source::Own(Full::new(bytes)), encoding: None, attached }
+        Self {
+            source: Source::Own(Full::new(bytes)),
+            encoding: None,
+            attached,
+        }
     }
 
     /// Wraps an upstream's body. `silence` is its idle timeout.
-    pub(crate) fn upstream(mut from: UpstreamBody, silence: Duration, attached: ResponseGuards) -> Self {
+    pub(crate) fn upstream(
+        mut from: UpstreamBody,
+        silence: Duration,
+        attached: ResponseGuards,
+    ) -> Self {
         from.give_back_at_end();
         let (silence, mut backlog) = (IdleTimeout::new(silence), None);
         from.charge_backlog(&mut backlog, &attached);
-        Self { source: Source::Upstream { from, silence, quiet: None, backlog }, encoding: None, attached }
+        Self {
+            source: Source::Upstream {
+                from,
+                silence,
+                quiet: None,
+                backlog,
+            },
+            encoding: None,
+            attached,
+        }
     }
 
     /// Lets the body be quiet for as long as its upstream lives.
     pub(crate) fn allow_silence(&mut self) {
         if let Source::Upstream { silence, quiet, .. } = &mut self.source {
             *silence = IdleTimeout::new(crate::exchange::streams::CHECK_AFTER);
-            *quiet =
-                self.attached.upstream.as_ref().map(|upstream| Box::new(StreamWatcher::new(&upstream.load)));
+            *quiet = self
+                .attached
+                .upstream
+                .as_ref()
+                .map(|upstream| Box::new(StreamWatcher::new(&upstream.load)));
         }
     }
 }
@@ -258,31 +304,58 @@ impl ResponseBody {
     }
 
     pub(crate) fn mark_event_stream(&mut self) {
-        self.attached.request.iter_mut().for_each(CountGuard::mark_event_stream);
+        self.attached
+            .request
+            .iter_mut()
+            .for_each(CountGuard::mark_event_stream);
     }
 
     /// Compresses this body with `encoder`.
     pub(crate) fn with_encoder(mut self, encoder: Encoder) -> Self {
-        let charge = self.attached.waiting.memory.charge(encoder.memory_bytes(self.size_hint().exact()));
-        self.encoding = Some(Box::new(Encoding { encoder: Some(encoder), trailers: None, _charge: charge }));
+        let charge = self
+            .attached
+            .waiting
+            .memory
+            .charge(encoder.memory_bytes(self.size_hint().exact()));
+        self.encoding = Some(Box::new(Encoding {
+            encoder: Some(encoder),
+            trailers: None,
+            _charge: charge,
+        }));
         self
     }
 
-    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
+    fn poll_source(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match &mut self.source {
-            Source::Own(full) => Pin::new(full).poll_frame(cx).map_err(|never| match never {}),
-            Source::Upstream { from, silence, quiet, backlog } => {
+            Source::Own(full) => Pin::new(full)
+                .poll_frame(cx)
+                .map_err(|never| match never {}),
+            Source::Upstream {
+                from,
+                silence,
+                quiet,
+                backlog,
+            } => {
                 let limit = ready!(self.attached.poll_read_limit(cx));
                 let frame = if let Poll::Ready(frame) = from.poll_frame(cx, limit) {
                     frame
                 } else {
                     backlog.take_if(|_| !matches!(from, UpstreamBody::File(_)));
-                    if let (Some(quiet), UpstreamBody::Http1(Some((connection, _)))) = (&mut *quiet, &*from) {
+                    if let (Some(quiet), UpstreamBody::Http1(Some((connection, _)))) =
+                        (&mut *quiet, &*from)
+                    {
                         quiet.poll(cx, connection.stream());
                     }
                     ready!(silence.poll_expired(cx));
                     while quiet.is_some()
-                        && self.attached.upstream.as_ref().is_some_and(|it| !it.load.is_lost())
+                        && self
+                            .attached
+                            .upstream
+                            .as_ref()
+                            .is_some_and(|it| !it.load.is_lost())
                     {
                         silence.reset();
                         ready!(silence.poll_expired(cx));
@@ -293,7 +366,9 @@ impl ResponseBody {
                 match frame {
                     Some(Err(error)) => return self.fail(cx, error),
                     Some(Ok(ref frame)) => {
-                        self.attached.sid.take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
+                        self.attached
+                            .sid
+                            .take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
                     }
                     None => {}
                 }
@@ -327,14 +402,24 @@ impl ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         loop {
-            let is_over = self.encoding.as_ref().is_none_or(|encoding| encoding.encoder.is_none());
+            let is_over = self
+                .encoding
+                .as_ref()
+                .is_none_or(|encoding| encoding.encoder.is_none());
             if is_over {
-                let trailers = self.encoding.as_mut().and_then(|encoding| encoding.trailers.take());
+                let trailers = self
+                    .encoding
+                    .as_mut()
+                    .and_then(|encoding| encoding.trailers.take());
                 return Poll::Ready(trailers.map(Ok));
             }
             let polled = self.poll_source(cx);
-            let Some(encoding) = self.encoding.as_mut() else { return polled };
-            let Some(encoder) = encoding.encoder.as_mut() else { return polled };
+            let Some(encoding) = self.encoding.as_mut() else {
+                return polled;
+            };
+            let Some(encoder) = encoding.encoder.as_mut() else {
+                return polled;
+            };
             let out = match polled {
                 Poll::Pending => match encoder.flush()? {
                     Some(out) => out,
@@ -360,7 +445,9 @@ impl ResponseBody {
 
 impl Encoding {
     fn finish(&mut self) -> std::io::Result<Bytes> {
-        self.encoder.take().map_or(Ok(Bytes::new()), Encoder::finish)
+        self.encoder
+            .take()
+            .map_or(Ok(Bytes::new()), Encoder::finish)
     }
 }
 
@@ -376,7 +463,11 @@ impl Body for ResponseBody {
         if let Some(stream) = &this.attached.stream {
             stream.stop();
         }
-        let frame = if this.encoding.is_some() { this.poll_encoded(cx) } else { this.poll_source(cx) };
+        let frame = if this.encoding.is_some() {
+            this.poll_encoded(cx)
+        } else {
+            this.poll_source(cx)
+        };
         if let Poll::Ready(Some(Ok(frame))) = &frame {
             if let (Some(counting), Some(data)) = (&mut this.attached.counting, frame.data_ref()) {
                 counting.bytes_out += data.len() as u64;

@@ -27,27 +27,43 @@ pub(crate) struct EncodingPreference {
 impl EncodingPreference {
     /// Negotiates an encoding. `offered` lists the route's encodings, the preferred one first.
     pub(crate) fn of(method: &Method, headers: &HeaderMap, offered: &[Compression]) -> Self {
-        Self { encoding: accepted(headers, offered), is_head: method == Method::HEAD }
+        Self {
+            encoding: accepted(headers, offered),
+            is_head: method == Method::HEAD,
+        }
     }
 
     /// Returns the preference for a response that must stay uncompressed.
     pub(crate) const fn declined(self) -> Self {
-        Self { encoding: None, ..self }
+        Self {
+            encoding: None,
+            ..self
+        }
     }
 
     /// Adjusts the head for a compressed response and returns the encoder; `None` if the body stays uncompressed.
-    pub(crate) fn apply(self, head: &mut Parts, length: Option<u64>) -> io::Result<Option<Encoder>> {
+    pub(crate) fn apply(
+        self,
+        head: &mut Parts,
+        length: Option<u64>,
+    ) -> io::Result<Option<Encoder>> {
         if !may_be_compressed(head, length) {
             return Ok(None);
         }
         // Uncompressed responses need `Vary` too, so that a cache does not mix up the two forms.
         if !crate::exchange::headers::lists(&head.headers, &header::VARY, "accept-encoding") {
-            head.headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
+            head.headers
+                .append(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
-        let Some(encoding) = self.encoding.filter(|_| !self.is_head) else { return Ok(None) };
+        let Some(encoding) = self.encoding.filter(|_| !self.is_head) else {
+            return Ok(None);
+        };
         let encoder = Encoder::new(encoding)?;
         let headers = &mut head.headers;
-        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(name(encoding)));
+        headers.insert(
+            header::CONTENT_ENCODING,
+            HeaderValue::from_static(name(encoding)),
+        );
         headers.remove(header::CONTENT_LENGTH);
         // Byte ranges would refer to the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
@@ -73,7 +89,11 @@ fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression>
 }
 
 /// Returns the acceptable encodings, the best first. Ties keep the offered order.
-pub(crate) fn ranked<T: Copy>(headers: &HeaderMap, offered: &[T], name: fn(T) -> &'static str) -> Vec<T> {
+pub(crate) fn ranked<T: Copy>(
+    headers: &HeaderMap,
+    offered: &[T],
+    name: fn(T) -> &'static str,
+) -> Vec<T> {
     let mut all: Vec<_> = qualities(headers, offered, name).collect();
     all.sort_by(|(_, one), (_, other)| other.total_cmp(one));
     all.into_iter().map(|(encoding, _)| encoding).collect()
@@ -85,11 +105,19 @@ fn qualities<T: Copy>(
     offered: &[T],
     name: fn(T) -> &'static str,
 ) -> impl DoubleEndedIterator<Item = (T, f64)> {
-    let lines = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
-    let preferences: Vec<(&str, f64)> =
-        lines.flat_map(|line| line.split(',')).filter_map(parse_preference).collect();
+    let lines = headers
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|line| line.to_str().ok());
+    let preferences: Vec<(&str, f64)> = lines
+        .flat_map(|line| line.split(','))
+        .filter_map(parse_preference)
+        .collect();
     let of = move |name: &str| {
-        preferences.iter().find(|(coding, _)| coding.eq_ignore_ascii_case(name)).map(|(_, q)| *q)
+        preferences
+            .iter()
+            .find(|(coding, _)| coding.eq_ignore_ascii_case(name))
+            .map(|(_, q)| *q)
     };
     let (any, identity) = (of("*"), of("identity").unwrap_or(0.0));
     offered
@@ -102,10 +130,19 @@ fn qualities<T: Copy>(
 fn parse_preference(item: &str) -> Option<(&str, f64)> {
     let mut parts = item.split(';');
     let name = parts.next()?.trim();
-    let weight = parts.find_map(|part| part.trim().strip_prefix(['q', 'Q'])?.trim_start().strip_prefix('='));
+    let weight = parts.find_map(|part| {
+        part.trim()
+            .strip_prefix(['q', 'Q'])?
+            .trim_start()
+            .strip_prefix('=')
+    });
     let quality = match weight {
         None => 1.0,
-        Some(weight) => weight.trim().parse().ok().filter(|quality| (0.0..=1.0).contains(quality))?,
+        Some(weight) => weight
+            .trim()
+            .parse()
+            .ok()
+            .filter(|quality| (0.0..=1.0).contains(quality))?,
     };
     (!name.is_empty()).then_some((name, quality))
 }
@@ -113,21 +150,37 @@ fn parse_preference(item: &str) -> Option<(&str, f64)> {
 /// Whether a response may be compressed: complete, textual, not yet encoded, and without `no-transform`.
 fn may_be_compressed(head: &Parts, length: Option<u64>) -> bool {
     let headers = &head.headers;
-    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let text = |name| {
+        headers
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+    };
     let is_whole = head.status.is_success() && head.status != StatusCode::PARTIAL_CONTENT
         || head.status.is_client_error()
         || head.status.is_server_error();
-    let has_body = head.status != StatusCode::NO_CONTENT && length.is_none_or(|length| length >= BYTES_MIN);
+    let has_body =
+        head.status != StatusCode::NO_CONTENT && length.is_none_or(|length| length >= BYTES_MIN);
     let is_plain = !headers.contains_key(header::CONTENT_ENCODING);
     let may_change = !text(header::CACHE_CONTROL).is_some_and(|control| {
-        control.split(',').any(|directive| directive.trim().eq_ignore_ascii_case("no-transform"))
+        control
+            .split(',')
+            .any(|directive| directive.trim().eq_ignore_ascii_case("no-transform"))
     });
-    is_whole && has_body && is_plain && may_change && text(header::CONTENT_TYPE).is_some_and(is_text)
+    is_whole
+        && has_body
+        && is_plain
+        && may_change
+        && text(header::CONTENT_TYPE).is_some_and(is_text)
 }
 
 /// Whether a content type compresses well. Event streams are excluded, because each event must be sent immediately.
 fn is_text(content_type: &str) -> bool {
-    let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let kind = content_type
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
     match kind.split_once('/') {
         Some(("text", kind)) => kind != "event-stream",
         Some(("application", kind)) => {
@@ -151,7 +204,10 @@ fn is_text(content_type: &str) -> bool {
 
 /// Makes the `ETag` weak, because the compressed body has the same meaning but different bytes (RFC 9110 section 8.8.1).
 fn weaken_etag(headers: &mut HeaderMap) {
-    let Some(strong) = headers.get(header::ETAG).filter(|etag| !etag.as_bytes().starts_with(b"W/")) else {
+    let Some(strong) = headers
+        .get(header::ETAG)
+        .filter(|etag| !etag.as_bytes().starts_with(b"W/"))
+    else {
         return;
     };
     if let Ok(weak) = HeaderValue::from_bytes(&[b"W/", strong.as_bytes()].concat()) {
@@ -174,7 +230,10 @@ enum Kind {
 impl Encoder {
     fn new(encoding: Compression) -> io::Result<Self> {
         let kind = match encoding {
-            Compression::Gzip => Kind::Gzip(GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL))),
+            Compression::Gzip => Kind::Gzip(GzEncoder::new(
+                Vec::new(),
+                flate2::Compression::new(GZIP_LEVEL),
+            )),
             Compression::Zstd => {
                 let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), ZSTD_LEVEL)?;
                 // Browsers reject windows above 8 MiB (RFC 9659).
@@ -190,7 +249,9 @@ impl Encoder {
         const WINDOW_BYTES: u64 = 2_304 * 1024;
         match self.kind {
             Kind::Gzip(_) => 512 * 1024,
-            Kind::Zstd(_) => 1_536 * 1024 + length.map_or(WINDOW_BYTES, |it| it.min(WINDOW_BYTES)) as usize,
+            Kind::Zstd(_) => {
+                1_536 * 1024 + length.map_or(WINDOW_BYTES, |it| it.min(WINDOW_BYTES)) as usize
+            }
         }
     }
 
@@ -246,7 +307,8 @@ mod tests {
     const BOTH: [Compression; 2] = [Compression::Zstd, Compression::Gzip];
 
     fn chosen(line: &'static str) -> Option<Compression> {
-        let headers = HeaderMap::from_iter([(header::ACCEPT_ENCODING, HeaderValue::from_static(line))]);
+        let headers =
+            HeaderMap::from_iter([(header::ACCEPT_ENCODING, HeaderValue::from_static(line))]);
         accepted(&headers, &BOTH)
     }
 
@@ -286,8 +348,14 @@ mod tests {
         let may = |status, lines: &[(&'static str, &'static str)], length| {
             may_be_compressed(&head(status, lines), length)
         };
-        assert!(may(200, &[text], Some(512)) && may(200, &[text], None) && may(404, &[text], Some(900)));
-        assert!(may(200, &[("content-type", "application/problem+json")], None));
+        assert!(
+            may(200, &[text], Some(512)) && may(200, &[text], None) && may(404, &[text], Some(900))
+        );
+        assert!(may(
+            200,
+            &[("content-type", "application/problem+json")],
+            None
+        ));
         assert!(may(200, &[("content-type", "image/svg+xml")], None));
         assert!(!may(200, &[text], Some(511)));
         assert!(
@@ -297,10 +365,18 @@ mod tests {
                 && !may(101, &[text], None)
         );
         assert!(!may(200, &[text, ("content-encoding", "br")], None));
-        assert!(!may(200, &[text, ("cache-control", "public, No-Transform")], None));
-        for kind in
-            ["text/event-stream", "image/png", "video/mp4", "application/zip", "application/octet-stream"]
-        {
+        assert!(!may(
+            200,
+            &[text, ("cache-control", "public, No-Transform")],
+            None
+        ));
+        for kind in [
+            "text/event-stream",
+            "image/png",
+            "video/mp4",
+            "application/zip",
+            "application/octet-stream",
+        ] {
             assert!(!may(200, &[("content-type", kind)], None), "{kind}");
         }
         assert!(!may(200, &[], None));
@@ -315,9 +391,17 @@ mod tests {
             ("accept-ranges", "bytes"),
             ("vary", "origin"),
         ];
-        let prefer = |encoding| EncodingPreference { encoding, is_head: false };
+        let prefer = |encoding| EncodingPreference {
+            encoding,
+            is_head: false,
+        };
         let mut compressed = head(200, &lines);
-        assert!(prefer(Some(Compression::Gzip)).apply(&mut compressed, Some(9_000)).unwrap().is_some());
+        assert!(
+            prefer(Some(Compression::Gzip))
+                .apply(&mut compressed, Some(9_000))
+                .unwrap()
+                .is_some()
+        );
         let all = |head: &Parts, name: &str| {
             head.headers
                 .get_all(name)
@@ -329,12 +413,23 @@ mod tests {
         assert_eq!(all(&compressed, "vary"), ["origin", "accept-encoding"]);
         assert_eq!(all(&compressed, "etag"), ["W/\"x\""]);
         assert!(
-            all(&compressed, "content-length").is_empty() && all(&compressed, "accept-ranges").is_empty()
+            all(&compressed, "content-length").is_empty()
+                && all(&compressed, "accept-ranges").is_empty()
         );
-        for other in [prefer(None), EncodingPreference { encoding: Some(Compression::Gzip), is_head: true }] {
+        for other in [
+            prefer(None),
+            EncodingPreference {
+                encoding: Some(Compression::Gzip),
+                is_head: true,
+            },
+        ] {
             let mut plain = head(200, &lines);
             assert!(other.apply(&mut plain, Some(9_000)).unwrap().is_none());
-            assert_eq!(all(&plain, "vary"), ["origin", "accept-encoding"], "a cache must know");
+            assert_eq!(
+                all(&plain, "vary"),
+                ["origin", "accept-encoding"],
+                "a cache must know"
+            );
             assert_eq!(
                 (all(&plain, "content-length"), all(&plain, "etag")),
                 (vec!["9000".into()], vec!["\"x\"".into()])

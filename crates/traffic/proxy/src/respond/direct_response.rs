@@ -124,7 +124,10 @@ impl RequestError {
         let mut response = Response::new(Bytes::from(format!("{self}\n")));
         *response.status_mut() = self.status();
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/plain; charset=utf-8"),
+        );
         if self.closes() {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -136,7 +139,10 @@ impl RequestError {
 }
 
 /// Builds a route's direct response. Returns `None` if values from the request make the response invalid.
-pub(crate) fn from_route(answer: &DirectResponse, facts: &MatchInput<'_>) -> Option<Response<Bytes>> {
+pub(crate) fn from_route(
+    answer: &DirectResponse,
+    facts: &MatchInput<'_>,
+) -> Option<Response<Bytes>> {
     let (status, body) = match answer {
         DirectResponse::Redirect(redirect) => (redirect.status, String::new()),
         DirectResponse::Respond(respond) => (respond.status, facts.text(&respond.body)),
@@ -146,12 +152,21 @@ pub(crate) fn from_route(answer: &DirectResponse, facts: &MatchInput<'_>) -> Opt
     *response.status_mut() = StatusCode::from_u16(status).ok()?;
     let headers = response.headers_mut();
     if let DirectResponse::Redirect(redirect) = answer {
-        headers.insert(header::LOCATION, super::redirect::location(&redirect.to, facts)?);
+        headers.insert(
+            header::LOCATION,
+            super::redirect::location(&redirect.to, facts)?,
+        );
     }
     if has_text {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/plain; charset=utf-8"),
+        );
         // The body may reflect request data, so browsers must not sniff another content type.
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        );
     }
     Some(response)
 }
@@ -176,7 +191,10 @@ pub(crate) fn identity_page(
     );
     let mut response = Response::new(Bytes::from(text));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if let Some(padding) = request.get(PADDING) {
         headers.insert(PADDING, padding.clone());

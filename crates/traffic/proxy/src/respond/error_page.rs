@@ -17,12 +17,18 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn built_in(problem: &RequestError) -> Response<Bytes> {
     let mut response = problem.answer();
     if response.status().is_server_error() {
-        let page = include_str!("../error_page.html").replace("{status}", &response.status().to_string());
-        *response.body_mut() = page.replace("{seconds}", &fastrand::u8(3..=7).to_string()).into();
+        let page =
+            include_str!("../error_page.html").replace("{status}", &response.status().to_string());
+        *response.body_mut() = page
+            .replace("{seconds}", &fastrand::u8(3..=7).to_string())
+            .into();
+        response.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/html; charset=utf-8"),
+        );
         response
             .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
     response
 }
@@ -36,7 +42,11 @@ pub(crate) async fn respond(
 ) -> Response<ResponseBody> {
     let (mut head, text) = error.into_parts();
     let status = head.status;
-    let Some(page) = route.error_pages.iter().find(|page| page.is_for(status.as_u16())) else {
+    let Some(page) = route
+        .error_pages
+        .iter()
+        .find(|page| page.is_for(status.as_u16()))
+    else {
         return Response::from_parts(head, ResponseBody::own(text, attached));
     };
     let fill = |text: &str| {
@@ -44,12 +54,19 @@ pub(crate) async fn respond(
             .replace("{reason}", status.canonical_reason().unwrap_or_default())
     };
     let body = if let Some(path) = page.file.as_deref().map(fill) {
-        let opening =
-            tokio::time::timeout(OPEN_TIMEOUT, open_page(path.clone().into(), Arc::clone(&core.options)));
+        let opening = tokio::time::timeout(
+            OPEN_TIMEOUT,
+            open_page(path.clone().into(), Arc::clone(&core.options)),
+        );
         match opening.await.unwrap_or_else(|late| Err(late.into())) {
             Ok(file) => {
-                head.headers.insert(header::CONTENT_TYPE, content_type(&path));
-                ResponseBody::upstream(UpstreamBody::File(Box::new(file)), route.body_idle_timeout, attached)
+                head.headers
+                    .insert(header::CONTENT_TYPE, content_type(&path));
+                ResponseBody::upstream(
+                    UpstreamBody::File(Box::new(file)),
+                    route.body_idle_timeout,
+                    attached,
+                )
             }
             Err(error) => {
                 if route.page_log.should_log() {
@@ -59,14 +76,22 @@ pub(crate) async fn respond(
             }
         }
     } else {
-        head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        head.headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/plain; charset=utf-8"),
+        );
         ResponseBody::own(fill(&page.body).into(), attached)
     };
     head.headers.remove(header::CACHE_CONTROL); // that of the built-in page
-    head.status = page.status.and_then(|status| StatusCode::from_u16(status).ok()).unwrap_or(status);
+    head.status = page
+        .status
+        .and_then(|status| StatusCode::from_u16(status).ok())
+        .unwrap_or(status);
     for (name, value) in &page.headers {
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name.to_string()), HeaderValue::try_from(value))
-        {
+        if let (Ok(name), Ok(value)) = (
+            HeaderName::try_from(name.to_string()),
+            HeaderValue::try_from(value),
+        ) {
             head.headers.insert(name, value);
         }
     }

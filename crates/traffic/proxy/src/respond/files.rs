@@ -60,7 +60,10 @@ struct Selection {
 
 impl FileServer {
     pub(crate) fn new(spec: &FilesSpec) -> Self {
-        Self { spec: spec.clone(), log: LogThrottle::new() }
+        Self {
+            spec: spec.clone(),
+            log: LogThrottle::new(),
+        }
     }
 
     pub(crate) fn request(
@@ -84,23 +87,36 @@ impl FileServer {
 
     /// Whether a path is hidden, or is a compressed copy of a hidden file.
     fn hides(&self, path: &str) -> bool {
-        self.has_hidden_name(path) || without_encoding(path).is_some_and(|path| self.has_hidden_name(path))
+        self.has_hidden_name(path)
+            || without_encoding(path).is_some_and(|path| self.has_hidden_name(path))
     }
 
     /// Whether a pattern matches a name in the path, or its beginning.
     fn has_hidden_name(&self, path: &str) -> bool {
         let names = || path.split('/').filter(|name| !name.is_empty());
-        self.spec.hide.iter().any(|pattern| match pattern.strip_prefix('/') {
-            None => names().any(|name| matches_wildcards(pattern, name)),
-            Some(parts) => {
-                let mut names = names();
-                parts.split('/').all(|part| names.next().is_some_and(|name| matches_wildcards(part, name)))
-            }
-        })
+        self.spec
+            .hide
+            .iter()
+            .any(|pattern| match pattern.strip_prefix('/') {
+                None => names().any(|name| matches_wildcards(pattern, name)),
+                Some(parts) => {
+                    let mut names = names();
+                    parts.split('/').all(|part| {
+                        names
+                            .next()
+                            .is_some_and(|name| matches_wildcards(part, name))
+                    })
+                }
+            })
     }
 
     /// Selects the file for a path. It blocks.
-    fn select(&self, path: &str, headers: &HeaderMap, private: &[PathBuf]) -> io::Result<Selection> {
+    fn select(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        private: &[PathBuf],
+    ) -> io::Result<Selection> {
         let root = self.spec.root.canonicalize().inspect_err(|error| {
             if self.log.should_log() {
                 let root = self.spec.root.display();
@@ -119,32 +135,58 @@ impl FileServer {
                 }
             })?;
             // A link must not lead to a hidden file.
-            let is_hidden =
-                entry.path.strip_prefix(&root).is_ok_and(|real| self.hides(&real.to_string_lossy()));
-            if is_hidden { Err(io::Error::from(io::ErrorKind::NotFound)) } else { Ok(entry) }
+            let is_hidden = entry
+                .path
+                .strip_prefix(&root)
+                .is_ok_and(|real| self.hides(&real.to_string_lossy()));
+            if is_hidden {
+                Err(io::Error::from(io::ErrorKind::NotFound))
+            } else {
+                Ok(entry)
+            }
         };
         let regular = |path: &str| visible(path).ok().filter(|entry| !entry.is_directory);
         let entry = visible(path)?;
         let is_index = entry.is_directory;
         let (name, file) = if is_index {
-            let mut names = self.spec.index.iter().map(|index| format!("{path}/{index}"));
-            names.find_map(|name| regular(&name).map(|file| (name, file))).ok_or(io::ErrorKind::NotFound)?
+            let mut names = self
+                .spec
+                .index
+                .iter()
+                .map(|index| format!("{path}/{index}"));
+            names
+                .find_map(|name| regular(&name).map(|file| (name, file)))
+                .ok_or(io::ErrorKind::NotFound)?
         } else {
             (path.to_owned(), entry)
         };
         // A hidden copy still stands for its visible file.
-        let copy =
-            |encoding| public(&format!("{name}.{}", names_of(encoding).1)).ok().filter(|it| !it.is_directory);
-        let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| names_of(encoding).0);
-        let mut copies = accepted.into_iter().filter_map(|encoding| Some((copy(encoding)?, Some(encoding))));
+        let copy = |encoding| {
+            public(&format!("{name}.{}", names_of(encoding).1))
+                .ok()
+                .filter(|it| !it.is_directory)
+        };
+        let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| {
+            names_of(encoding).0
+        });
+        let mut copies = accepted
+            .into_iter()
+            .filter_map(|encoding| Some((copy(encoding)?, Some(encoding))));
         let (file, encoding) = copies.next().unwrap_or((file, None));
-        Ok(Selection { file, encoding, name, is_index })
+        Ok(Selection {
+            file,
+            encoding,
+            name,
+            is_index,
+        })
     }
 }
 
 /// Returns the path of the file of which this one may be a compressed copy.
 pub(crate) fn without_encoding(path: &str) -> Option<&str> {
-    [".br", ".zst", ".gz"].into_iter().find_map(|ending| path.strip_suffix(ending))
+    [".br", ".zst", ".gz"]
+        .into_iter()
+        .find_map(|ending| path.strip_suffix(ending))
 }
 
 /// Returns the content coding and the file extension of an encoding.
@@ -173,13 +215,21 @@ impl FileRequest {
             ));
         }
         if let Some(location) = this.canonical_location(selection.is_index) {
-            return Ok(without_body(StatusCode::PERMANENT_REDIRECT, header::LOCATION, location));
+            return Ok(without_body(
+                StatusCode::PERMANENT_REDIRECT,
+                header::LOCATION,
+                location,
+            ));
         }
         let (mut head, body) = this.open(&selection.file).await?.into_parts();
         if head.status.is_success() {
-            head.headers.insert(header::CONTENT_TYPE, content_type(&selection.name));
+            head.headers
+                .insert(header::CONTENT_TYPE, content_type(&selection.name));
             if let Some(encoding) = selection.encoding {
-                head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(names_of(encoding).0));
+                head.headers.insert(
+                    header::CONTENT_ENCODING,
+                    HeaderValue::from_static(names_of(encoding).0),
+                );
             }
         }
         if head.status == StatusCode::NOT_MODIFIED && head.headers.contains_key(header::ETAG) {
@@ -187,9 +237,13 @@ impl FileRequest {
             head.headers.remove(header::LAST_MODIFIED);
         }
         if !this.server.spec.precompressed.is_empty() {
-            head.headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
+            head.headers
+                .insert(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
-        Ok(Response::from_parts(head, body.filter(|_| this.method == Method::GET)))
+        Ok(Response::from_parts(
+            head,
+            body.filter(|_| this.method == Method::GET),
+        ))
     }
 
     /// Opens the file. `tower-http` panics at a time that no HTTP date can express, so such a file is sent whole.
@@ -197,7 +251,8 @@ impl FileRequest {
         if !file.has_http_date {
             let body = FileBody::whole(&file.path).await?;
             return Ok(
-                without_body(StatusCode::OK, header::CONTENT_LENGTH, body.left.into()).map(|_| Some(body))
+                without_body(StatusCode::OK, header::CONTENT_LENGTH, body.left.into())
+                    .map(|_| Some(body)),
             );
         }
         let response = self.open_range(file).await?;
@@ -218,7 +273,10 @@ impl FileRequest {
     /// A rewrite to another name gets none.
     fn canonical_location(&self, is_index: bool) -> Option<HeaderValue> {
         let original = normalize_path(self.original.path());
-        let (bare, own) = (original.trim_end_matches('/'), self.path.trim_end_matches('/'));
+        let (bare, own) = (
+            original.trim_end_matches('/'),
+            self.path.trim_end_matches('/'),
+        );
         if original.ends_with('/') == is_index
             || bare.is_empty()
             || bare.rsplit('/').next() != own.rsplit('/').next()
@@ -226,23 +284,44 @@ impl FileRequest {
             return None;
         }
         // The path is cleaned and encoded again, because browsers take `//a` and `/\a` for another host.
-        let query = self.original.query().map(|query| format!("?{query}")).unwrap_or_default();
-        HeaderValue::try_from(format!("{}{}{query}", encode_path(bare), if is_index { "/" } else { "" })).ok()
+        let query = self
+            .original
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        HeaderValue::try_from(format!(
+            "{}{}{query}",
+            encode_path(bare),
+            if is_index { "/" } else { "" }
+        ))
+        .ok()
     }
 
     /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as a whole (RFC 9110
     /// section 13.1.5).
     async fn open_range(&self, file: &Entry) -> io::Result<Response<ServeFileSystemResponseBody>> {
-        let mut service =
-            ServeFile::new(&file.path).with_buf_chunk_size(self.read_bytes).ignore_multi_range_requests(true);
+        let mut service = ServeFile::new(&file.path)
+            .with_buf_chunk_size(self.read_bytes)
+            .ignore_multi_range_requests(true);
         let mut request = Request::new(());
-        (*request.method_mut(), *request.headers_mut()) = (self.method.clone(), self.headers.clone());
+        (*request.method_mut(), *request.headers_mut()) =
+            (self.method.clone(), self.headers.clone());
         // An unknown unit must be ignored (RFC 9110 section 14.2).
-        match self.headers.get(header::RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes=")) {
+        match self
+            .headers
+            .get(header::RANGE)
+            .and_then(|range| range.to_str().ok()?.strip_prefix("bytes="))
+        {
             Some(range) if file.length > 0 => {
                 // A suffix that is longer than the file selects all of it (RFC 9110 section 14.1.2).
-                if range.strip_prefix('-').and_then(|suffix| suffix.parse().ok()) > Some(file.length) {
-                    request.headers_mut().insert(header::RANGE, HeaderValue::from_static("bytes=0-"));
+                if range
+                    .strip_prefix('-')
+                    .and_then(|suffix| suffix.parse().ok())
+                    > Some(file.length)
+                {
+                    request
+                        .headers_mut()
+                        .insert(header::RANGE, HeaderValue::from_static("bytes=0-"));
                 }
             }
             _ => drop(request.headers_mut().remove(header::RANGE)),
@@ -267,7 +346,10 @@ impl FileRequest {
 /// Opens an error page by the rules for static files. Its directory is the root.
 pub(crate) async fn open_page(path: PathBuf, options: Arc<ProxyOptions>) -> io::Result<FileBody> {
     let look = move || {
-        let (root, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::NotFound)?;
+        let (root, name) = path
+            .parent()
+            .zip(path.file_name())
+            .ok_or(io::ErrorKind::NotFound)?;
         find(&root.canonicalize()?, &name.to_string_lossy())?.unless_private(&options.private_paths)
     };
     let entry = tokio::task::spawn_blocking(look).await??;
@@ -291,15 +373,22 @@ fn without_body(
 
 /// Returns the media type for a file's extension. Text is taken for UTF-8.
 pub(crate) fn content_type(name: &str) -> HeaderValue {
-    let kind = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
-    let with_charset =
-        kind.starts_with("text/").then(|| HeaderValue::try_from(format!("{kind}; charset=utf-8")).ok());
-    with_charset.flatten().unwrap_or(HeaderValue::from_static(kind))
+    let kind = mime_guess::from_path(name)
+        .first_raw()
+        .unwrap_or("application/octet-stream");
+    let with_charset = kind
+        .starts_with("text/")
+        .then(|| HeaderValue::try_from(format!("{kind}; charset=utf-8")).ok());
+    with_charset
+        .flatten()
+        .unwrap_or(HeaderValue::from_static(kind))
 }
 
 /// Returns the status for an error of the file system.
 pub(crate) fn error_status(error: &io::Error) -> StatusCode {
-    use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound, PermissionDenied, TimedOut};
+    use io::ErrorKind::{
+        InvalidFilename, InvalidInput, NotADirectory, NotFound, PermissionDenied, TimedOut,
+    };
     match error.kind() {
         NotFound | NotADirectory | InvalidFilename => StatusCode::NOT_FOUND,
         InvalidInput => StatusCode::BAD_REQUEST,

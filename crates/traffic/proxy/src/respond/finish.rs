@@ -14,9 +14,14 @@ use http_body::Body;
 use std::rc::Rc;
 
 /// Builds the plain-text response for an error.
-pub(crate) fn error_response(problem: &RequestError, mut attached: ResponseGuards) -> Response<ResponseBody> {
+pub(crate) fn error_response(
+    problem: &RequestError,
+    mut attached: ResponseGuards,
+) -> Response<ResponseBody> {
     attached.log_error(problem);
-    problem.answer().map(|bytes| ResponseBody::own(bytes, attached))
+    problem
+        .answer()
+        .map(|bytes| ResponseBody::own(bytes, attached))
 }
 
 /// The final processing of every response before it is sent.
@@ -42,7 +47,10 @@ impl ResponseFinalizer {
         request: &Request<ClientBody>,
     ) -> Self {
         let is_traced = table.limits.trace_headers
-            && request.headers().get(headers::TRACE).is_some_and(|value| value == "1");
+            && request
+                .headers()
+                .get(headers::TRACE)
+                .is_some_and(|value| value == "1");
         let version = request.version();
         let (core, context) = (Rc::clone(core), Rc::clone(context));
         Self {
@@ -89,19 +97,37 @@ impl ResponseFinalizer {
             }
             if let Some(preference) = self.encoding_preference {
                 let has_room = self.context.waiting.memory.has_room();
-                response = compressed(response, if has_room { preference } else { preference.declined() });
+                response = compressed(
+                    response,
+                    if has_room {
+                        preference
+                    } else {
+                        preference.declined()
+                    },
+                );
             }
         }
         self.core.count(status);
         if self.version == Version::HTTP_2 {
             // HTTP/2 signals closing at the connection level.
             response.headers_mut().remove(header::CONNECTION);
-        } else if (self.context.group.is_leaving() || self.core.admission.is_nearly_full()) && !switches {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        } else if (self.context.group.is_leaving() || self.core.admission.is_nearly_full())
+            && !switches
+        {
+            response
+                .headers_mut()
+                .insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if self.is_traced {
-            response.headers_mut().insert(headers::NODE, self.core.name_header.clone());
-            let token = self.context.group.authority.as_ref().map(|authority| authority.token().to_string());
+            response
+                .headers_mut()
+                .insert(headers::NODE, self.core.name_header.clone());
+            let token = self
+                .context
+                .group
+                .authority
+                .as_ref()
+                .map(|authority| authority.token().to_string());
             if let Some(token) = token.and_then(|token| HeaderValue::try_from(token).ok()) {
                 response.headers_mut().insert(headers::TOKEN, token);
             }
@@ -110,7 +136,10 @@ impl ResponseFinalizer {
     }
 }
 
-fn compressed(response: Response<ResponseBody>, preference: EncodingPreference) -> Response<ResponseBody> {
+fn compressed(
+    response: Response<ResponseBody>,
+    preference: EncodingPreference,
+) -> Response<ResponseBody> {
     let (mut head, body) = response.into_parts();
     let body = match preference.apply(&mut head, body.size_hint().exact()) {
         Ok(Some(encoder)) => body.with_encoder(encoder),

@@ -9,12 +9,18 @@ use twinsite_model::spec::{Part, Template, Variable};
 /// Characters that browsers drop from a URL, or take for a slash.
 const MISREAD: &AsciiSet = &CONTROLS.add(b' ').add(b'\\');
 /// Characters that could end a host name.
-const NOT_IN_HOST: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':').remove(b'[').remove(b']');
+const NOT_IN_HOST: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b':')
+    .remove(b'[')
+    .remove(b']');
 
 /// Returns the `Location`; `None` if it is empty.
 pub(crate) fn location(template: &Template, facts: &MatchInput<'_>) -> Option<HeaderValue> {
-    let names_host = matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with("//"));
+    let names_host =
+        matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with("//"));
     let mut target = template.render(|variable, before| {
         let value = facts.value(variable);
         let encoded = match (variable, template.parts()) {
@@ -27,7 +33,9 @@ pub(crate) fn location(template: &Template, facts: &MatchInput<'_>) -> Option<He
     if target.starts_with("//") && !names_host {
         target = format!("/{}", target.trim_start_matches('/'));
     }
-    HeaderValue::try_from(target).ok().filter(|target| !target.is_empty())
+    HeaderValue::try_from(target)
+        .ok()
+        .filter(|target| !target.is_empty())
 }
 
 /// Encodes a value for its place after the text `before`.
@@ -49,8 +57,9 @@ fn encode(variable: &Variable, value: String, before: &str) -> String {
     if !is_chosen_freely || value.is_empty() {
         return value;
     }
-    let open_host =
-        before.split_once("//").filter(|(scheme, host)| !scheme.contains('/') && !host.contains('/'));
+    let open_host = before
+        .split_once("//")
+        .filter(|(scheme, host)| !scheme.contains('/') && !host.contains('/'));
     match open_host {
         Some((_, host)) if host.is_empty() || host.ends_with(['.', '-', ':']) => {
             utf8_percent_encode(&value, NOT_IN_HOST).to_string()

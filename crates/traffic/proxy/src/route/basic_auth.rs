@@ -37,9 +37,14 @@ pub(crate) struct Login {
 
 impl BasicAuth {
     pub(crate) fn new(spec: &BasicAuthSpec) -> Self {
-        let challenge = format!("Basic realm=\"{}\"", spec.realm.as_deref().unwrap_or("restricted"));
+        let challenge = format!(
+            "Basic realm=\"{}\"",
+            spec.realm.as_deref().unwrap_or("restricted")
+        );
         Self {
-            challenge: challenge.try_into().unwrap_or(HeaderValue::from_static("Basic")),
+            challenge: challenge
+                .try_into()
+                .unwrap_or(HeaderValue::from_static("Basic")),
             users: spec
                 .users
                 .iter()
@@ -72,7 +77,9 @@ impl BasicAuth {
     pub(crate) fn challenge(&self) -> Response<Bytes> {
         let mut response = Response::default();
         *response.status_mut() = StatusCode::UNAUTHORIZED;
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, self.challenge.clone());
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, self.challenge.clone());
         response
     }
 }
@@ -104,10 +111,18 @@ fn key_of(parts: &[&[u8]]) -> Key {
 fn without_spare_bits(hash: &str) -> Arc<str> {
     const LAST_OF_SALT: usize = 28;
     const DIGITS: &str = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
-    let digit =
-        hash.get(LAST_OF_SALT..=LAST_OF_SALT).and_then(|digit| DIGITS.find(digit)).map(|value| value & 0x30);
+    let digit = hash
+        .get(LAST_OF_SALT..=LAST_OF_SALT)
+        .and_then(|digit| DIGITS.find(digit))
+        .map(|value| value & 0x30);
     digit.map_or(hash.into(), |at| {
-        [&hash[..LAST_OF_SALT], &DIGITS[at..=at], &hash[LAST_OF_SALT + 1..]].concat().into()
+        [
+            &hash[..LAST_OF_SALT],
+            &DIGITS[at..=at],
+            &hash[LAST_OF_SALT + 1..],
+        ]
+        .concat()
+        .into()
     })
 }
 

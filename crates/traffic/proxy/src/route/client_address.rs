@@ -28,7 +28,11 @@ impl Origin {
     ) -> Self {
         let connection = connection.to_canonical();
         let is_trusted = trusted.iter().any(|prefix| prefix.contains(connection));
-        let client = if is_trusted { client(connection, headers, trusted) } else { connection };
+        let client = if is_trusted {
+            client(connection, headers, trusted)
+        } else {
+            connection
+        };
         let mut values = headers.get_all(FORWARDED_PROTO).iter();
         let protos = (values.next().filter(|_| is_trusted), values.next());
         let scheme = match (protos.0.map(HeaderValue::as_bytes), protos.1) {
@@ -36,7 +40,12 @@ impl Origin {
             (Some(b"http"), None) => Scheme::Http,
             _ => scheme,
         };
-        Self { client, port, is_trusted, scheme }
+        Self {
+            client,
+            port,
+            is_trusted,
+            scheme,
+        }
     }
 }
 
@@ -50,12 +59,16 @@ fn client(connection: IpAddr, headers: &HeaderMap, trusted: &[Cidr]) -> IpAddr {
     let is_trusted = |address: IpAddr| trusted.iter().any(|prefix| prefix.contains(address));
     // Several lines are one list (RFC 9110 section 5.3).
     let lines = headers.get_all(FORWARDED_FOR).iter();
-    let words = lines.rev().flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+    let words = lines
+        .rev()
+        .flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
     for word in words {
         if !is_trusted(client) {
             return client;
         }
-        let Some(named) = address(word) else { return client };
+        let Some(named) = address(word) else {
+            return client;
+        };
         client = named;
     }
     client
@@ -65,8 +78,13 @@ fn client(connection: IpAddr, headers: &HeaderMap, trusted: &[Cidr]) -> IpAddr {
 /// `[2001:db8::1]:4711`.
 fn address(word: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(word).ok()?.trim_matches([' ', '\t']);
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    let parsed = bare.parse().or_else(|_| text.parse().map(|with_port: SocketAddr| with_port.ip()));
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .unwrap_or(text);
+    let parsed = bare
+        .parse()
+        .or_else(|_| text.parse().map(|with_port: SocketAddr| with_port.ip()));
     parsed.ok().map(|address: IpAddr| address.to_canonical())
 }
 
@@ -80,8 +98,19 @@ mod tests {
         for line in lines {
             headers.append(FORWARDED_FOR, HeaderValue::from_str(line).unwrap());
         }
-        let trusted: Vec<Cidr> = trusted.iter().map(|prefix| prefix.parse().unwrap()).collect();
-        Origin::of(connection.parse().unwrap(), 443, Scheme::Http, &headers, &trusted).client.to_string()
+        let trusted: Vec<Cidr> = trusted
+            .iter()
+            .map(|prefix| prefix.parse().unwrap())
+            .collect();
+        Origin::of(
+            connection.parse().unwrap(),
+            443,
+            Scheme::Http,
+            &headers,
+            &trusted,
+        )
+        .client
+        .to_string()
     }
 
     const TRUSTED: [&str; 2] = ["10.0.0.0/8", "2001:db8:1::/48"];
@@ -95,28 +124,77 @@ mod tests {
 
     #[test]
     fn the_rightmost_untrusted_address_is_the_client() {
-        assert_eq!(found("10.0.0.1", &["198.51.100.1"], &TRUSTED), "198.51.100.1");
-        assert_eq!(found("10.0.0.1", &["203.0.113.9, 198.51.100.1, 10.0.0.2"], &TRUSTED), "198.51.100.1");
-        assert_eq!(found("10.0.0.1", &["203.0.113.9", "198.51.100.1,10.0.0.2"], &TRUSTED), "198.51.100.1");
-        assert_eq!(found("10.0.0.1", &["10.0.0.3, 10.0.0.2"], &TRUSTED), "10.0.0.3");
-        assert_eq!(found("::ffff:10.0.0.1", &["198.51.100.1"], &TRUSTED), "198.51.100.1");
-        assert_eq!(found("2001:db8:1::5", &["[2001:db8:2::7]:443"], &TRUSTED), "2001:db8:2::7");
+        assert_eq!(
+            found("10.0.0.1", &["198.51.100.1"], &TRUSTED),
+            "198.51.100.1"
+        );
+        assert_eq!(
+            found(
+                "10.0.0.1",
+                &["203.0.113.9, 198.51.100.1, 10.0.0.2"],
+                &TRUSTED
+            ),
+            "198.51.100.1"
+        );
+        assert_eq!(
+            found(
+                "10.0.0.1",
+                &["203.0.113.9", "198.51.100.1,10.0.0.2"],
+                &TRUSTED
+            ),
+            "198.51.100.1"
+        );
+        assert_eq!(
+            found("10.0.0.1", &["10.0.0.3, 10.0.0.2"], &TRUSTED),
+            "10.0.0.3"
+        );
+        assert_eq!(
+            found("::ffff:10.0.0.1", &["198.51.100.1"], &TRUSTED),
+            "198.51.100.1"
+        );
+        assert_eq!(
+            found("2001:db8:1::5", &["[2001:db8:2::7]:443"], &TRUSTED),
+            "2001:db8:2::7"
+        );
     }
 
     #[test]
     fn addresses_are_read_with_and_without_ports() {
-        for word in ["192.0.2.1", " 192.0.2.1:80\t", "::ffff:192.0.2.1", "[::ffff:192.0.2.1]:80"] {
-            assert_eq!(address(word.as_bytes()), Some("192.0.2.1".parse().unwrap()), "{word}");
+        for word in [
+            "192.0.2.1",
+            " 192.0.2.1:80\t",
+            "::ffff:192.0.2.1",
+            "[::ffff:192.0.2.1]:80",
+        ] {
+            assert_eq!(
+                address(word.as_bytes()),
+                Some("192.0.2.1".parse().unwrap()),
+                "{word}"
+            );
         }
-        assert_eq!(address(b"[2001:db8::1]"), Some("2001:db8::1".parse().unwrap()));
-        for word in ["", "unknown", "_hidden", "192.0.2.1:", "192.0.2.300", "[192.0.2.1", "\u{e9}"] {
+        assert_eq!(
+            address(b"[2001:db8::1]"),
+            Some("2001:db8::1".parse().unwrap())
+        );
+        for word in [
+            "",
+            "unknown",
+            "_hidden",
+            "192.0.2.1:",
+            "192.0.2.300",
+            "[192.0.2.1",
+            "\u{e9}",
+        ] {
             assert_eq!(address(word.as_bytes()), None, "{word}");
         }
     }
 
     #[test]
     fn an_invalid_entry_ends_the_search() {
-        assert_eq!(found("10.0.0.1", &["198.51.100.1, unknown, 10.0.0.2"], &TRUSTED), "10.0.0.2");
+        assert_eq!(
+            found("10.0.0.1", &["198.51.100.1, unknown, 10.0.0.2"], &TRUSTED),
+            "10.0.0.2"
+        );
         assert_eq!(found("10.0.0.1", &["198.51.100.1, "], &TRUSTED), "10.0.0.1");
     }
 

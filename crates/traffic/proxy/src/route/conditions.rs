@@ -19,11 +19,19 @@ impl MatchInput<'_> {
             return self.meets(alias, wanted);
         }
         let rewritten = |facts: &MatchInput<'_>| {
-            let length = facts.uri.path_and_query().map_or(0, |target| target.as_str().len());
+            let length = facts
+                .uri
+                .path_and_query()
+                .map_or(0, |target| target.as_str().len());
             // A rewrite is several times faster than a regular expression.
-            self.memo.may_search(length / 4).then(|| rewrite::apply(&wanted.after_rewrite, facts)).flatten()
+            self.memo
+                .may_search(length / 4)
+                .then(|| rewrite::apply(&wanted.after_rewrite, facts))
+                .flatten()
         };
-        let Some(uri) = rewritten(self) else { return false };
+        let Some(uri) = rewritten(self) else {
+            return false;
+        };
         let own = self.with_uri(&uri);
         if std::ptr::eq(self.uri, alias.uri) {
             return own.meets(&own, wanted);
@@ -34,17 +42,27 @@ impl MatchInput<'_> {
     /// Tests the cheap conditions first, and files last.
     fn meets(&self, alias: &MatchInput<'_>, wanted: &MatchSpec) -> bool {
         any_or_empty(&wanted.methods, |method| method == self.method.as_str())
-            && wanted.scheme.is_none_or(|scheme| scheme == self.origin.scheme)
+            && wanted
+                .scheme
+                .is_none_or(|scheme| scheme == self.origin.scheme)
             && any_or_empty(&wanted.ports, |port| *port == self.origin.port)
-            && any_or_empty(&wanted.hosts, |host| HostPattern::new(host).matches(self.host.name()))
+            && any_or_empty(&wanted.hosts, |host| {
+                HostPattern::new(host).matches(self.host.name())
+            })
             && is_within(self.origin.client, &wanted.client_ips)
             && is_within(self.connection, &wanted.remote_ips)
             && any_or_empty(&wanted.paths, |glob| alias.path_matches(glob))
             && self.has_headers(wanted)
             && self.has_parameters(wanted)
-            && wanted.path_regex.as_ref().is_none_or(|regex| alias.capture(regex))
+            && wanted
+                .path_regex
+                .as_ref()
+                .is_none_or(|regex| alias.capture(regex))
             && wanted.all.iter().all(|table| self.matches_as(alias, table))
-            && !wanted.not.iter().any(|table| self.matches_without_captures(table))
+            && !wanted
+                .not
+                .iter()
+                .any(|table| self.matches_without_captures(table))
             && wanted
                 .file
                 .as_ref()
@@ -59,16 +77,19 @@ impl MatchInput<'_> {
                     .iter()
                     .any(|line| self.memo.may_scan(line.len()) && line.contains(&text))
             }
-            None => self.header_lines(name).any(|line| pattern.matches_in_any_case(line)),
+            None => self
+                .header_lines(name)
+                .any(|line| pattern.matches_in_any_case(line)),
         };
         let fits = |(name, regex): (&String, &RegexPattern)| {
             // Short lines are free, so that many of them must count together.
             let (folded, mut searched) = (self.folded_header(name), 0);
             let lines = self.header_lines(name).zip(folded.iter());
-            let mut lines =
-                lines.filter(|(_, folded)| self.memo.may_scan(folded.len()) && regex.may_match(folded));
+            let mut lines = lines
+                .filter(|(_, folded)| self.memo.may_scan(folded.len()) && regex.may_match(folded));
             lines.any(|(line, _)| {
-                self.memo.may_search(line.len() + std::mem::replace(&mut searched, FREE_BYTES))
+                self.memo
+                    .may_search(line.len() + std::mem::replace(&mut searched, FREE_BYTES))
                     && regex.compiled().is_match(&String::from_utf8_lossy(line))
             })
         };
@@ -78,10 +99,13 @@ impl MatchInput<'_> {
     fn has_parameters(&self, wanted: &MatchSpec) -> bool {
         wanted.query.iter().all(|(name, pattern)| {
             let values = self.parameter(name);
-            let may_test =
-                |value: &String| pattern.searched_text().is_none() || self.memo.may_scan(value.len());
+            let may_test = |value: &String| {
+                pattern.searched_text().is_none() || self.memo.may_scan(value.len())
+            };
             self.memo.may_search(values.len())
-                && values.iter().any(|value| may_test(value) && pattern.matches(value))
+                && values
+                    .iter()
+                    .any(|value| may_test(value) && pattern.matches(value))
         })
     }
 
@@ -94,9 +118,12 @@ impl MatchInput<'_> {
         {
             return false;
         }
-        let Some(groups) = regex.compiled().captures(path) else { return false };
-        let groups =
-            groups.iter().map(|group| rewrite::encode_path(group.map_or("", |group| group.as_str())));
+        let Some(groups) = regex.compiled().captures(path) else {
+            return false;
+        };
+        let groups = groups
+            .iter()
+            .map(|group| rewrite::encode_path(group.map_or("", |group| group.as_str())));
         self.memo.captures.replace(groups.collect());
         true
     }

@@ -29,7 +29,10 @@ enum Value {
 impl Edits {
     pub(crate) fn new(spec: &HeaderEdits) -> Self {
         let all = |headers: &BTreeMap<spec::HeaderName, Template>| {
-            headers.iter().filter_map(|(header, value)| Some((name(header)?, Value::new(value)))).collect()
+            headers
+                .iter()
+                .filter_map(|(header, value)| Some((name(header)?, Value::new(value))))
+                .collect()
         };
         let replace = spec
             .replace
@@ -50,15 +53,23 @@ impl Edits {
 
     /// Evaluates the templates in advance, because the request may be gone when the edits are applied.
     pub(crate) fn values(&self, facts: &MatchInput<'_>) -> Values {
-        let values =
-            self.set.iter().chain(&self.add).chain(&self.default).filter_map(|(_, value)| match value {
+        let values = self
+            .set
+            .iter()
+            .chain(&self.add)
+            .chain(&self.default)
+            .filter_map(|(_, value)| match value {
                 Value::Fixed(_) => None,
-                Value::Of(template) if self.names_upstream => Some(Text::new(template, |it| facts.value(it))),
+                Value::Of(template) if self.names_upstream => {
+                    Some(Text::new(template, |it| facts.value(it)))
+                }
                 Value::Of(template) => Some(Text::Whole(facts.text(template))),
             });
         // A `$` from the request must not name a group.
-        let replacements =
-            self.replace.iter().map(|(_, _, with)| Text::new(with, |it| facts.value(it).replace('$', "$$")));
+        let replacements = self
+            .replace
+            .iter()
+            .map(|(_, _, with)| Text::new(with, |it| facts.value(it).replace('$', "$$")));
         Values(values.chain(replacements).collect())
     }
 
@@ -71,9 +82,10 @@ impl Edits {
         // A request can contain any bytes, so a value may be invalid.
         let mut value = |of: &Value| match of {
             Value::Fixed(value) => Some(value.clone()),
-            Value::Of(_) => {
-                texts.next().filter(|text| !text.is_empty()).and_then(|text| text.try_into().ok())
-            }
+            Value::Of(_) => texts
+                .next()
+                .filter(|text| !text.is_empty())
+                .and_then(|text| text.try_into().ok()),
         };
         for (name, of) in &self.set {
             // An empty value removes the header, so that a value from the sender does not pass through.
@@ -100,15 +112,19 @@ impl Edits {
 
 /// Replaces text in each value of a header. A value that would become invalid is dropped.
 fn replace_within(headers: &mut HeaderMap, name: &HeaderName, regex: &RegexPattern, with: &str) {
-    let Entry::Occupied(entry) = headers.entry(name) else { return };
+    let Entry::Occupied(entry) = headers.entry(name) else {
+        return;
+    };
     let values: Vec<_> = entry.remove_entry_mult().1.collect();
     for value in values {
         let text = String::from_utf8_lossy(value.as_bytes());
         let replaced = replace_matches(&text, regex, with, usize::MAX);
         let is_unchanged = replaced.as_deref() == Some(&text);
-        if let Some(value) =
-            if is_unchanged { Some(value) } else { replaced.and_then(|text| text.try_into().ok()) }
-        {
+        if let Some(value) = if is_unchanged {
+            Some(value)
+        } else {
+            replaced.and_then(|text| text.try_into().ok())
+        } {
             headers.append(name, value);
         }
     }
@@ -163,7 +179,10 @@ impl Text {
             _ => *text += &value(variable),
         });
         pieces.push(last);
-        Self::Around { pieces, upstream: String::new() }
+        Self::Around {
+            pieces,
+            upstream: String::new(),
+        }
     }
 
     fn into_string(self) -> String {
@@ -214,15 +233,34 @@ mod tests {
         }))
         .unwrap();
         let mut headers = HeaderMap::new();
-        for name in ["server", "x-gone", "cache-control", "x-host", "x-empty", "x-bad", "x-more", "x-kept"] {
-            headers.append(HeaderName::from_static(name), HeaderValue::from_static("old"));
+        for name in [
+            "server",
+            "x-gone",
+            "cache-control",
+            "x-host",
+            "x-empty",
+            "x-bad",
+            "x-more",
+            "x-kept",
+        ] {
+            headers.append(
+                HeaderName::from_static(name),
+                HeaderValue::from_static("old"),
+            );
         }
         let edits = Edits::new(&spec);
-        with_facts("GET /x?bad=a%0d%0ab HTTP/1.1\r\nhost: meet.example.org:81\r\n", |facts| {
-            edits.apply(edits.values(facts), &mut headers);
-        });
+        with_facts(
+            "GET /x?bad=a%0d%0ab HTTP/1.1\r\nhost: meet.example.org:81\r\n",
+            |facts| {
+                edits.apply(edits.values(facts), &mut headers);
+            },
+        );
         let all = |name: &str| {
-            headers.get_all(name).iter().map(|value| value.to_str().unwrap()).collect::<Vec<_>>()
+            headers
+                .get_all(name)
+                .iter()
+                .map(|value| value.to_str().unwrap())
+                .collect::<Vec<_>>()
         };
         assert_eq!(all("cache-control"), ["public"]);
         assert_eq!(all("x-host"), ["meet.example.org"]);

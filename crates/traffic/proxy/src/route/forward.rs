@@ -82,10 +82,18 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
         upstream: None,
         sid: None,
         waiting: Arc::clone(&context.waiting),
-        stream: current_stream().inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
+        stream: current_stream()
+            .inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
     };
     let finish = ResponseFinalizer::new(core, context, &table, &request);
-    dispatch(request, RequestMemo::default(), table, began, attached, finish)
+    dispatch(
+        request,
+        RequestMemo::default(),
+        table,
+        began,
+        attached,
+        finish,
+    )
 }
 
 /// Routes a request, with the files that are known so far.
@@ -98,10 +106,25 @@ pub(crate) fn dispatch(
     mut attached: ResponseGuards,
     mut finish: ResponseFinalizer,
 ) -> Dispatch {
-    let ResponseFinalizer { core, context, edits, encoding_preference, outcome_key, .. } = &mut finish;
+    let ResponseFinalizer {
+        core,
+        context,
+        edits,
+        encoding_preference,
+        outcome_key,
+        ..
+    } = &mut finish;
     let routed = if request.uri().path() == WHO_PATH {
-        let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
-        Ok(RoutingResult::Response(direct_response::identity_page(&core.options, held, request.headers())))
+        let held = context
+            .group
+            .authority
+            .as_ref()
+            .map(|authority| (authority.ip(), authority.token()));
+        Ok(RoutingResult::Response(direct_response::identity_page(
+            &core.options,
+            held,
+            request.headers(),
+        )))
     } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
         Ok(RoutingResult::Response(response))
     } else {
@@ -131,9 +154,17 @@ pub(crate) fn dispatch(
             }));
         }
         Ok(RoutingResult::Blocking(work)) => {
-            return Dispatch::Blocking(Box::new(BlockingTask { work, table, began, attached, finish }));
+            return Dispatch::Blocking(Box::new(BlockingTask {
+                work,
+                table,
+                began,
+                attached,
+                finish,
+            }));
         }
-        Ok(RoutingResult::Response(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
+        Ok(RoutingResult::Response(response)) => {
+            response.map(|bytes| ResponseBody::own(bytes, attached))
+        }
         Err(problem) => error_response(&problem, attached),
     };
     Dispatch::Response(Box::new(finish.finish(&table, response)))
@@ -196,9 +227,16 @@ impl Router<'_> {
         if origin.is_trusted && request.version() != Version::HTTP_2 {
             let client = ClientKey::of(origin.client);
             self.context.place.permit.share.assign(client);
-            self.context.waiting.memory.assign(&self.core.admission, client, &self.table.limits);
+            self.context
+                .waiting
+                .memory
+                .assign(&self.core.admission, client, &self.table.limits);
         }
-        if !self.core.admission.confirm(&self.context.place.permit.share) {
+        if !self
+            .core
+            .admission
+            .confirm(&self.context.place.permit.share)
+        {
             return Err(self.log_unrouted(&request, origin, RequestError::NodeFull));
         }
         memo.searched_bytes.set(0);
@@ -224,19 +262,24 @@ impl Router<'_> {
         {
             return Err(self.log_unrouted(&request, origin, RequestError::DotSegment));
         }
-        let rewrites = place.map(|place| &self.table.routes[place].rewrites).filter(|all| !all.is_empty());
+        let rewrites = place
+            .map(|place| &self.table.routes[place].rewrites)
+            .filter(|all| !all.is_empty());
         let rewritten = rewrites.and_then(|rewrites| rewrite::apply(rewrites, &facts));
         if memo.is_too_costly() {
             return Err(self.log_unrouted(&request, origin, RequestError::TooCostly));
         }
         if memo.files.has_guessed() {
             memo.is_unanswerable.set(false);
-            return Ok(RoutingResult::Blocking(BlockingWork::Lookup(Box::new((request, memo)))));
+            return Ok(RoutingResult::Blocking(BlockingWork::Lookup(Box::new((
+                request, memo,
+            )))));
         }
         if memo.is_unanswerable.get() {
             return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
         }
-        let place = place.ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
+        let place =
+            place.ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
         if let Some(uri) = &rewritten {
             (facts.uri, facts.spellings) = (uri, PathSpellings::default());
         }
@@ -254,7 +297,8 @@ impl Router<'_> {
             }
         }
         if let Some(answer) = &route.own_answer {
-            let response = direct_response::from_route(answer, &facts).ok_or(RequestError::Unanswerable)?;
+            let response =
+                direct_response::from_route(answer, &facts).ok_or(RequestError::Unanswerable)?;
             let needs_page = !route.error_pages.is_empty()
                 && response.status().as_u16() >= 400
                 && response.body().is_empty();
@@ -271,16 +315,31 @@ impl Router<'_> {
                 Box::new(files.request(&facts, &self.core.options, &self.context.waiting.memory)),
             )));
         }
-        let max = route.body_bytes_max.unwrap_or(self.table.limits.body_bytes_max);
+        let max = route
+            .body_bytes_max
+            .unwrap_or(self.table.limits.body_bytes_max);
         if max > 0 && request.body().size_hint().lower() > max {
             self.attached.log_error(&RequestError::TooLarge);
             return Ok(RoutingResult::error(place, RequestError::TooLarge.answer()));
         }
-        let edits = route.request_edits.as_ref().filter(|edits| !edits.names_upstream);
+        let edits = route
+            .request_edits
+            .as_ref()
+            .filter(|edits| !edits.names_upstream);
         let edits = edits.map(|edits| (edits, edits.values(&facts)));
         let choice = UpstreamChoice::of(route, &facts);
-        let prepared = Prepared { host, origin, rewritten, edits, choice, max };
-        Ok(RoutingResult::Upstream(place, self.upstream_request(request, route, prepared)))
+        let prepared = Prepared {
+            host,
+            origin,
+            rewritten,
+            edits,
+            choice,
+            max,
+        };
+        Ok(RoutingResult::Upstream(
+            place,
+            self.upstream_request(request, route, prepared),
+        ))
     }
 
     #[inline]
@@ -290,13 +349,21 @@ impl Router<'_> {
         route: &Route,
         prepared: Prepared<'_>,
     ) -> UpstreamRequest {
-        let Prepared { host, origin, rewritten, edits, choice, max } = prepared;
+        let Prepared {
+            host,
+            origin,
+            rewritten,
+            edits,
+            choice,
+            max,
+        } = prepared;
         let (uri, headers) = (request.uri(), request.headers());
         let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
         let room = route.rooms.room(cluster, uri);
-        let affinity =
-            route.sticky.map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
+        let affinity = route
+            .sticky
+            .map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
         let upgrade = UpgradeKind::of(&request, &route.upgrades);
         let client = upgrade.map(|_| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
@@ -307,11 +374,16 @@ impl Router<'_> {
             version: head.version,
             upgrade,
         };
-        let body = (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
+        let body =
+            (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
         if let Some(counting) = &mut self.attached.counting {
             counting.upload = body.as_ref().map(RequestBody::upload);
         }
-        let target = rewritten.as_ref().unwrap_or(&head.uri).path_and_query().cloned();
+        let target = rewritten
+            .as_ref()
+            .unwrap_or(&head.uri)
+            .path_and_query()
+            .cloned();
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
         let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
         let has_body = body.is_some();
@@ -342,8 +414,15 @@ impl Router<'_> {
         if let Some(log) = &self.core.access_log {
             let (host, cluster) = (Host::of(request), &self.core.options.cluster);
             let (name, path) = (host.as_ref().map_or("", Host::name), request.uri().path());
-            let mut record =
-                Record::new(origin, request.version(), request.method(), name, path, cluster, None);
+            let mut record = Record::new(
+                origin,
+                request.version(),
+                request.method(),
+                name,
+                path,
+                cluster,
+                None,
+            );
             (record.status, record.error) = (problem.status().as_u16(), Some(problem.to_string()));
             if request.method() != Method::HEAD {
                 record.bytes_out = problem.answer().body().len() as u64;
@@ -356,7 +435,14 @@ impl Router<'_> {
     /// Prepares the counters, the access log entry, the header edits and the compression of the route at this index.
     fn prepare_response(&mut self, place: usize, facts: &MatchInput<'_>, version: Version) {
         let route = &self.table.routes[place];
-        let MatchInput { host, method, original, headers, origin, .. } = *facts;
+        let MatchInput {
+            host,
+            method,
+            original,
+            headers,
+            origin,
+            ..
+        } = *facts;
         self.attached.counting = Some(RequestAccounting {
             tally: Arc::clone(&route.tally),
             core: self.core.number,
@@ -378,13 +464,21 @@ impl Router<'_> {
                 Box::new((record, log.clone()))
             }),
         });
-        let is_meant_to_fail =
-            matches!(&route.own_answer, Some(DirectResponse::Respond(respond)) if respond.status >= 500);
-        let scope = OutcomeScope::Requests { route: route.id, upstream: None };
-        *self.outcome_key = (!is_meant_to_fail).then_some(OutcomeKey { scope, client: origin.client });
-        *self.edits = route.response_edits.as_ref().map(|edits| (place, edits.values(facts)));
-        *self.encoding_preference =
-            (!route.compress.is_empty()).then(|| EncodingPreference::of(method, headers, &route.compress));
+        let is_meant_to_fail = matches!(&route.own_answer, Some(DirectResponse::Respond(respond)) if respond.status >= 500);
+        let scope = OutcomeScope::Requests {
+            route: route.id,
+            upstream: None,
+        };
+        *self.outcome_key = (!is_meant_to_fail).then_some(OutcomeKey {
+            scope,
+            client: origin.client,
+        });
+        *self.edits = route
+            .response_edits
+            .as_ref()
+            .map(|edits| (place, edits.values(facts)));
+        *self.encoding_preference = (!route.compress.is_empty())
+            .then(|| EncodingPreference::of(method, headers, &route.compress));
     }
 
     /// Sets the timeouts for a client that stops reading.
@@ -399,6 +493,10 @@ impl Router<'_> {
     fn client_address(&self, origin: Origin) -> HeaderValue {
         // The client is usually the connection's peer, whose address is already formatted.
         let is_connection = origin.client == self.context.client.ip().to_canonical();
-        if is_connection { self.context.address.clone() } else { headers::address(origin.client) }
+        if is_connection {
+            self.context.address.clone()
+        } else {
+            headers::address(origin.client)
+        }
     }
 }

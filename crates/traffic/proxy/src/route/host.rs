@@ -19,8 +19,16 @@ impl Host {
         let text = authority.as_ref().map_or("", Authority::as_str).as_bytes();
         // The address of IPv6 stands in brackets, and has colons itself.
         let end = |wanted: u8| text.iter().position(|byte| *byte == wanted);
-        let name_length = if text.starts_with(b"[") { end(b']').map(|at| at + 1) } else { end(b':') };
-        Self { name_length: name_length.unwrap_or(text.len()), authority, is_in_header }
+        let name_length = if text.starts_with(b"[") {
+            end(b']').map(|at| at + 1)
+        } else {
+            end(b':')
+        };
+        Self {
+            name_length: name_length.unwrap_or(text.len()),
+            authority,
+            is_in_header,
+        }
     }
 
     /// Returns the host of a request without final dots, because `example.org.` names the same host as `example.org`.
@@ -30,7 +38,11 @@ impl Host {
         if !name.ends_with('.') {
             return Some(host);
         }
-        let plain = [name.trim_end_matches('.'), host.with_port().strip_prefix(name)?].concat();
+        let plain = [
+            name.trim_end_matches('.'),
+            host.with_port().strip_prefix(name)?,
+        ]
+        .concat();
         Some(Self::new(Some(Authority::try_from(plain).ok()?), false))
     }
 
@@ -69,9 +81,13 @@ impl Host {
 
     /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC 9113 section 8.3.1).
     fn of_pseudo_header(authority: &Authority, named: Option<&HeaderValue>) -> Option<Self> {
-        let agree =
-            named.is_none_or(|named| named.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes()));
-        (agree && !authority.as_str().contains('@')).then(|| Self::new(Some(authority.clone()), false))
+        let agree = named.is_none_or(|named| {
+            named
+                .as_bytes()
+                .eq_ignore_ascii_case(authority.as_str().as_bytes())
+        });
+        (agree && !authority.as_str().contains('@'))
+            .then(|| Self::new(Some(authority.clone()), false))
     }
 
     /// Returns the host name without the port.
@@ -87,7 +103,8 @@ impl Host {
     /// Returns the value to set as `Host`, unless the header already has it.
     pub(crate) fn header_override(&self) -> Option<HeaderValue> {
         // An authority is always a valid header value.
-        let to_value = || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
+        let to_value =
+            || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
         (!self.is_in_header).then(to_value)
     }
 }
@@ -109,16 +126,28 @@ mod tests {
         }
         let lines: Vec<_> = request.headers().get_all(header::HOST).iter().collect();
         assert_eq!(lines.len(), 1);
-        Some((host.name().to_owned(), lines[0].to_str().unwrap().to_owned()))
+        Some((
+            host.name().to_owned(),
+            lines[0].to_str().unwrap().to_owned(),
+        ))
     }
 
     #[test]
     fn the_route_and_the_upstream_see_the_same_host() {
         let both = |name: &str, header: &str| Some((name.to_owned(), header.to_owned()));
         let new = |target: &str, lines: &[&'static str]| host(Version::HTTP_11, target, lines);
-        assert_eq!(new("/", &["meet.example.org:8080"]), both("meet.example.org", "meet.example.org:8080"));
-        assert_eq!(new("/", &["[2001:db8::1]:80"]), both("[2001:db8::1]", "[2001:db8::1]:80"));
-        assert_eq!(new("/", &["[2001:db8::1]"]), both("[2001:db8::1]", "[2001:db8::1]"));
+        assert_eq!(
+            new("/", &["meet.example.org:8080"]),
+            both("meet.example.org", "meet.example.org:8080")
+        );
+        assert_eq!(
+            new("/", &["[2001:db8::1]:80"]),
+            both("[2001:db8::1]", "[2001:db8::1]:80")
+        );
+        assert_eq!(
+            new("/", &["[2001:db8::1]"]),
+            both("[2001:db8::1]", "[2001:db8::1]")
+        );
         assert_eq!(new("http://a:81/x", &["b"]), both("a", "a:81"));
         assert_eq!(new("http://who:secret@a/x", &["b"]), both("a", "a"));
         assert_eq!(new("/", &[""]), both("", ""));
@@ -128,13 +157,28 @@ mod tests {
 
     #[test]
     fn a_request_needs_exactly_one_valid_host() {
-        for lines in [&[][..], &["a", "b"], &["a", "a"], &["who@a"], &["a b"], &["a/b"], &["a, b"]] {
+        for lines in [
+            &[][..],
+            &["a", "b"],
+            &["a", "a"],
+            &["who@a"],
+            &["a b"],
+            &["a/b"],
+            &["a, b"],
+        ] {
             assert_eq!(host(Version::HTTP_11, "/", lines), None, "{lines:?}");
         }
         assert_eq!(host(Version::HTTP_11, "http://a/", &[]), None);
         assert_eq!(host(Version::HTTP_11, "http://a/", &["a", "a"]), None);
         assert_eq!(host(Version::HTTP_10, "/", &["a", "b"]), None);
-        assert_eq!(host(Version::HTTP_11, "http://[who:secret@2001:db8::1]:80/", &["a"]), None);
+        assert_eq!(
+            host(
+                Version::HTTP_11,
+                "http://[who:secret@2001:db8::1]:80/",
+                &["a"]
+            ),
+            None
+        );
     }
 
     proptest::proptest! {

@@ -56,7 +56,8 @@ pub(crate) struct RequestMemo {
 impl RequestMemo {
     /// Counts a search through a text of this length. Returns whether it may run.
     pub(crate) fn may_search(&self, bytes: usize) -> bool {
-        self.searched_bytes.set(self.searched_bytes.get() + bytes.saturating_sub(FREE_BYTES));
+        self.searched_bytes
+            .set(self.searched_bytes.get() + bytes.saturating_sub(FREE_BYTES));
         !self.is_too_costly()
     }
 
@@ -95,19 +96,31 @@ fn if_changed(text: Cow<'_, str>) -> Option<String> {
 impl MatchInput<'_> {
     /// Returns the same request with a rewritten target.
     pub(crate) fn with_uri<'u>(&'u self, uri: &'u Uri) -> MatchInput<'u> {
-        MatchInput { uri, spellings: PathSpellings::default(), ..*self }
+        MatchInput {
+            uri,
+            spellings: PathSpellings::default(),
+            ..*self
+        }
     }
 
     /// Returns the decoded and cleaned path.
     pub(crate) fn normal_path(&self) -> &str {
         let path = self.uri.path();
-        self.spellings.normal.get_or_init(|| if_changed(normalize_path(path))).as_deref().unwrap_or(path)
+        self.spellings
+            .normal
+            .get_or_init(|| if_changed(normalize_path(path)))
+            .as_deref()
+            .unwrap_or(path)
     }
 
     /// Returns the decoded and cleaned path in lower case.
     pub(crate) fn folded_path(&self) -> &str {
         let path = self.normal_path();
-        self.spellings.folded.get_or_init(|| if_changed(fold_case(path))).as_deref().unwrap_or(path)
+        self.spellings
+            .folded
+            .get_or_init(|| if_changed(fold_case(path)))
+            .as_deref()
+            .unwrap_or(path)
     }
 
     /// Whether the decoded and cleaned path matches a pattern.
@@ -119,7 +132,9 @@ impl MatchInput<'_> {
     /// Returns the lines of a header.
     pub(crate) fn header_lines(&self, name: &str) -> impl Iterator<Item = &[u8]> {
         // The `Host` header is absent in HTTP/2, and an absolute target overrides it.
-        let host = name.eq_ignore_ascii_case("host").then(|| self.host.with_port().as_bytes());
+        let host = name
+            .eq_ignore_ascii_case("host")
+            .then(|| self.host.with_port().as_bytes());
         self.headers
             .get_all(name)
             .into_iter()
@@ -132,8 +147,9 @@ impl MatchInput<'_> {
     pub(crate) fn folded_header(&self, name: &str) -> Arc<[String]> {
         let mut known = self.memo.folded_headers.borrow_mut();
         known.get(name).cloned().unwrap_or_else(|| {
-            let lines =
-                self.header_lines(name).map(|line| String::from_utf8_lossy(line).to_ascii_lowercase());
+            let lines = self
+                .header_lines(name)
+                .map(|line| String::from_utf8_lossy(line).to_ascii_lowercase());
             Arc::clone(known.entry(name.to_owned()).or_insert(lines.collect()))
         })
     }
@@ -168,23 +184,41 @@ impl MatchInput<'_> {
     /// request can contain any bytes.
     pub(crate) fn header_value(&self, template: &Template) -> Option<HeaderValue> {
         let text = self.text(template);
-        if text.is_empty() { None } else { HeaderValue::try_from(text).ok() }
+        if text.is_empty() {
+            None
+        } else {
+            HeaderValue::try_from(text).ok()
+        }
     }
 
     fn write(&self, variable: &Variable, text: &mut String) {
         match variable {
             Variable::Host => *text += self.host.name(),
             Variable::HostPort => *text += self.host.with_port(),
-            Variable::Uri => *text += self.uri.path_and_query().map_or("/", |whole| whole.as_str()),
+            Variable::Uri => {
+                *text += self
+                    .uri
+                    .path_and_query()
+                    .map_or("/", |whole| whole.as_str())
+            }
             Variable::Path => *text += self.uri.path(),
             Variable::Query => *text += self.uri.query().unwrap_or_default(),
             Variable::OriginalUri => {
-                *text += self.original.path_and_query().map_or("/", |whole| whole.as_str());
+                *text += self
+                    .original
+                    .path_and_query()
+                    .map_or("/", |whole| whole.as_str());
             }
             Variable::OriginalPath => *text += self.original.path(),
             Variable::OriginalQuery => *text += self.original.query().unwrap_or_default(),
             Variable::Capture(group) => {
-                text.extend(self.memo.captures.borrow().get(usize::from(*group)).map(String::as_str));
+                text.extend(
+                    self.memo
+                        .captures
+                        .borrow()
+                        .get(usize::from(*group))
+                        .map(String::as_str),
+                );
             }
             // Header edits insert it once an upstream is chosen.
             Variable::Upstream => {}
@@ -194,12 +228,21 @@ impl MatchInput<'_> {
             Variable::ClientIp => drop(write!(text, "{}", self.origin.client)),
             Variable::RemoteIp => drop(write!(text, "{}", self.connection.to_canonical())),
             Variable::RequestId => {
-                *text += self.memo.id.get_or_init(|| format!("{:032x}", fastrand::u128(..)));
+                *text += self
+                    .memo
+                    .id
+                    .get_or_init(|| format!("{:032x}", fastrand::u128(..)));
             }
             Variable::Header(name) => {
-                *text += self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+                *text += self
+                    .headers
+                    .get(name)
+                    .and_then(|value| value.to_str().ok())
+                    .unwrap_or_default();
             }
-            Variable::Parameter(name) => text.extend(self.parameter(name).first().map(String::as_str)),
+            Variable::Parameter(name) => {
+                text.extend(self.parameter(name).first().map(String::as_str))
+            }
         }
     }
 }
@@ -221,7 +264,9 @@ pub(crate) mod tests {
     pub(crate) fn with_facts(text: &str, look: impl FnOnce(&MatchInput<'_>)) {
         let mut lines = text.lines();
         let mut first = lines.next().unwrap().split(' ');
-        let mut request = Request::builder().method(first.next().unwrap()).uri(first.next().unwrap());
+        let mut request = Request::builder()
+            .method(first.next().unwrap())
+            .uri(first.next().unwrap());
         for line in lines {
             let (name, value) = line.split_once(": ").unwrap();
             request = request.header(name, value);
@@ -249,16 +294,26 @@ pub(crate) mod tests {
 
     #[test]
     fn variables_take_their_values_from_the_request() {
-        let request = "POST /a/b?roomId=x%20y&z=1 HTTP/1.1\r\nhost: meet.example.org:81\r\nx-one: 1\r\n";
+        let request =
+            "POST /a/b?roomId=x%20y&z=1 HTTP/1.1\r\nhost: meet.example.org:81\r\nx-one: 1\r\n";
         with_facts(request, |facts| {
             let text = |written: &str| facts.text(&written.parse().unwrap());
-            assert_eq!(text("{scheme}://{host}{uri}"), "https://meet.example.org/a/b?roomId=x%20y&z=1");
+            assert_eq!(
+                text("{scheme}://{host}{uri}"),
+                "https://meet.example.org/a/b?roomId=x%20y&z=1"
+            );
             assert_eq!(
                 text("{method} {hostport} {path} {query}"),
                 "POST meet.example.org:81 /a/b roomId=x%20y&z=1"
             );
-            assert_eq!(text("{client_ip} {remote_ip} {port}"), "198.51.100.7 10.0.0.1 8080");
-            assert_eq!(text("{header.X-One} {header.None} {query.roomId}"), "1  x y");
+            assert_eq!(
+                text("{client_ip} {remote_ip} {port}"),
+                "198.51.100.7 10.0.0.1 8080"
+            );
+            assert_eq!(
+                text("{header.X-One} {header.None} {query.roomId}"),
+                "1  x y"
+            );
             let id = text("{request_id}");
             assert_eq!((id.len(), text("{request_id}")), (32, id.clone()));
         });
@@ -267,8 +322,7 @@ pub(crate) mod tests {
     #[test]
     fn routes_match_method_scheme_headers_and_query() {
         let wanted = |json: serde_json::Value| serde_json::from_value::<MatchSpec>(json).unwrap();
-        let request =
-            "GET /?a=1&a=2 HTTP/1.1\r\nhost: x\r\nconnection: keep-alive, Upgrade\r\nupgrade: WebSocket\r\n";
+        let request = "GET /?a=1&a=2 HTTP/1.1\r\nhost: x\r\nconnection: keep-alive, Upgrade\r\nupgrade: WebSocket\r\n";
         with_facts(request, |facts| {
             for (json, suits) in [
                 (serde_json::json!({}), true),

@@ -24,14 +24,18 @@ pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
 /// Returns the other targets that a request may stand for on a route with these rewrites. Most requests have none.
 /// Returns `None` if one of them is too long for a target.
 pub(crate) fn other_targets(facts: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
-    let prefix = rewrites.first().and_then(|rewrite| rewrite.strip_prefix.as_deref());
+    let prefix = rewrites
+        .first()
+        .and_then(|rewrite| rewrite.strip_prefix.as_deref());
     let mut paths = spellings(facts.uri.path(), facts.normal_path());
     let mut hostless = Vec::from_iter(without_host(facts.uri.path()).map(str::to_owned));
     if let Some(prefix) = prefix.filter(|_| facts.uri.path().contains('\\')) {
         let clean = clean_path(facts.uri.path());
         let rest = strip_prefix(&clean, prefix);
         let rest = format!("/{}", rest.strip_prefix('/').unwrap_or(rest));
-        hostless.extend(without_host(&rest).map(|path| format!("{}/{path}", prefix.trim_end_matches('/'))));
+        hostless.extend(
+            without_host(&rest).map(|path| format!("{}/{path}", prefix.trim_end_matches('/'))),
+        );
     }
     for path in hostless {
         let path = clean_path(&path).into_owned();
@@ -43,7 +47,10 @@ pub(crate) fn other_targets(facts: &MatchInput<'_>, rewrites: &[RewriteSpec]) ->
         let split: Vec<_> = all.filter_map(|path| split_after(prefix, path)).collect();
         paths.extend(split);
     }
-    paths.into_iter().map(|path| with_path(facts.uri, path)).collect()
+    paths
+        .into_iter()
+        .map(|path| with_path(facts.uri, path))
+        .collect()
 }
 
 /// Returns a target with another path; `None` if that is too long.
@@ -68,13 +75,18 @@ impl<'a> Aliases<'a> {
             let original = without_encoding(bare);
             stems.extend(original);
             let file = original.unwrap_or(bare);
-            let added = files.try_files.iter().filter_map(|template| match template.parts() {
-                [Part::Variable(Variable::Path), Part::Text(ending)] => Some(ending.as_str()),
-                _ => None,
-            });
+            let added = files
+                .try_files
+                .iter()
+                .filter_map(|template| match template.parts() {
+                    [Part::Variable(Variable::Path), Part::Text(ending)] => Some(ending.as_str()),
+                    _ => None,
+                });
             for index in &files.index {
-                let names =
-                    added.clone().filter_map(|ending| index.strip_suffix(ending)).chain([index.as_str()]);
+                let names = added
+                    .clone()
+                    .filter_map(|ending| index.strip_suffix(ending))
+                    .chain([index.as_str()]);
                 stems.extend(names.filter_map(|name| file.strip_suffix(name)?.strip_suffix('/')));
                 endings.push(Cow::Owned(format!("/{index}")));
             }
@@ -91,22 +103,33 @@ fn spellings(path: &str, normal: &str) -> Vec<String> {
         return Vec::new();
     }
     let with_slashes = encode_path(&normal.replace('\\', "/"));
-    vec![without_parameters(path), without_parameters(&with_slashes), with_slashes]
+    vec![
+        without_parameters(path),
+        without_parameters(&with_slashes),
+        with_slashes,
+    ]
 }
 
 /// Returns `a` for `//x/a` and `/\x/a`, because a URL parser takes `x` for a host.
 fn without_host(path: &str) -> Option<&str> {
     const SLASHES: [char; 2] = ['/', '\\'];
-    let from_host = path.strip_prefix('/')?.strip_prefix(SLASHES)?.trim_start_matches(SLASHES);
+    let from_host = path
+        .strip_prefix('/')?
+        .strip_prefix(SLASHES)?
+        .trim_start_matches(SLASHES);
     Some(from_host.split_once(SLASHES).map_or("", |(_, path)| path))
 }
 
 fn without_parameters(path: &str) -> String {
-    path.split('/').filter_map(|segment| segment.split(';').next()).collect::<Vec<_>>().join("/")
+    path.split('/')
+        .filter_map(|segment| segment.split(';').next())
+        .collect::<Vec<_>>()
+        .join("/")
 }
 
 /// Returns `/app/admin` for `/appadmin`, because both become `/admin` when the prefix `/app` is stripped.
 fn split_after(prefix: &str, path: &str) -> Option<String> {
     let rest = strip_prefix(path, prefix);
-    (!rest.is_empty() && !rest.starts_with('/') && !prefix.ends_with('/')).then(|| format!("{prefix}/{rest}"))
+    (!rest.is_empty() && !rest.starts_with('/') && !prefix.ends_with('/'))
+        .then(|| format!("{prefix}/{rest}"))
 }

@@ -7,11 +7,14 @@ use super::match_input::MatchInput;
 use super::path_readings::has_segment;
 use http::Uri;
 use http::uri::PathAndQuery;
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode,
+};
 use std::borrow::Cow;
 use std::path::Path;
 use twinsite_model::spec::{
-    Part, RegexPattern, RewriteAction, RewriteSpec, RouteSpec, Template, Variable, clean_path, normalize_path,
+    Part, RegexPattern, RewriteAction, RewriteSpec, RouteSpec, Template, Variable, clean_path,
+    normalize_path,
 };
 
 /// Maximum length of a text after a replacement, in bytes. It is also the limit of a request target.
@@ -44,22 +47,31 @@ pub(crate) struct Target {
 
 /// Returns all rewrites of a route, in order.
 pub(crate) fn of_route(spec: &RouteSpec) -> Vec<RewriteSpec> {
-    let first = spec
-        .strip_prefix
-        .is_some()
-        .then(|| RewriteSpec { strip_prefix: spec.strip_prefix.clone(), ..RewriteSpec::default() });
-    let last = spec.files.as_ref().filter(|files| !files.try_files.is_empty()).map(|files| RewriteSpec {
-        root: Some(files.root.clone()),
-        try_files: files.try_files.clone(),
+    let first = spec.strip_prefix.is_some().then(|| RewriteSpec {
+        strip_prefix: spec.strip_prefix.clone(),
         ..RewriteSpec::default()
     });
-    first.into_iter().chain(spec.rewrite.iter().cloned()).chain(last).collect()
+    let last = spec
+        .files
+        .as_ref()
+        .filter(|files| !files.try_files.is_empty())
+        .map(|files| RewriteSpec {
+            root: Some(files.root.clone()),
+            try_files: files.try_files.clone(),
+            ..RewriteSpec::default()
+        });
+    first
+        .into_iter()
+        .chain(spec.rewrite.iter().cloned())
+        .chain(last)
+        .collect()
 }
 
 /// Applies rewrites in order. If the result is no valid target, the request is marked as unanswerable.
 pub(crate) fn apply(rewrites: &[RewriteSpec], facts: &MatchInput<'_>) -> Option<Uri> {
-    let rewritten =
-        rewrites.iter().try_fold(facts.uri.clone(), |uri, rewrite| step(rewrite, &facts.with_uri(&uri)));
+    let rewritten = rewrites.iter().try_fold(facts.uri.clone(), |uri, rewrite| {
+        step(rewrite, &facts.with_uri(&uri))
+    });
     if rewritten.is_none() {
         facts.memo.is_unanswerable.set(true);
     }
@@ -73,7 +85,8 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
     let path = match rewrite.action()? {
         RewriteAction::To(to) => return Target::render(to, facts).into_uri(),
         RewriteAction::TryFiles(root, paths) => {
-            return first_file(root, paths, facts).map_or_else(|| Some(facts.uri.clone()), Target::into_uri);
+            return first_file(root, paths, facts)
+                .map_or_else(|| Some(facts.uri.clone()), Target::into_uri);
         }
         RewriteAction::StripPrefix(prefix) => strip_prefix(&clean_path(path), prefix).to_owned(),
         RewriteAction::StripSuffix(suffix) => strip_suffix(&clean_path(path), suffix).to_owned(),
@@ -81,7 +94,11 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
             if let Some(query) = &mut query {
                 *query = replace_text(query, find, with, limit)?;
             }
-            let merged = if find.contains("//") { Cow::Borrowed(path) } else { clean_path(path) };
+            let merged = if find.contains("//") {
+                Cow::Borrowed(path)
+            } else {
+                clean_path(path)
+            };
             replace_text(&merged, find, with, limit)?
         }
         RewriteAction::ReplaceRegex(regex, _) if !regex.may_match(&path.to_ascii_lowercase()) => {
@@ -94,15 +111,23 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
 }
 
 /// Returns the first of these paths that exists below `root`. A path that ends with `/` must be a directory.
-pub(crate) fn first_file(root: &Path, paths: &[Template], facts: &MatchInput<'_>) -> Option<Target> {
+pub(crate) fn first_file(
+    root: &Path,
+    paths: &[Template],
+    facts: &MatchInput<'_>,
+) -> Option<Target> {
     paths.iter().find_map(|template| {
-        let is_directory = matches!(template.parts().last(), Some(Part::Text(text)) if text.ends_with('/'));
+        let is_directory =
+            matches!(template.parts().last(), Some(Part::Text(text)) if text.ends_with('/'));
         let Target { path, query } =
             Some(Target::render(template, facts)).filter(|it| !has_segment(&it.path, &[".."]))?;
         let path = normalize_path(&path);
         let path = path.trim_end_matches('/');
         let exists = facts.memo.files.exists(root, path, is_directory);
-        exists.then(|| Target { path: encode_path(path) + if is_directory { "/" } else { "" }, query })
+        exists.then(|| Target {
+            path: encode_path(path) + if is_directory { "/" } else { "" },
+            query,
+        })
     })
 }
 
@@ -121,7 +146,9 @@ impl Target {
                 (Part::Variable(variable), Some(query)) => {
                     *query += &in_query(variable, &facts.value(variable));
                 }
-                (Part::Variable(variable), None) => path += &in_path(variable, &facts.value(variable)),
+                (Part::Variable(variable), None) => {
+                    path += &in_path(variable, &facts.value(variable))
+                }
             }
         }
         // `{uri}` brings a query with it.
@@ -129,12 +156,20 @@ impl Target {
         let query = match own_query {
             Some(own) => {
                 let pairs: Vec<_> = own.split('&').filter(|pair| !pair.is_empty()).collect();
-                if pairs.is_empty() { brought.map(str::to_owned) } else { Some(pairs.join("&")) }
+                if pairs.is_empty() {
+                    brought.map(str::to_owned)
+                } else {
+                    Some(pairs.join("&"))
+                }
             }
             None => brought.or(facts.uri.query()).map(str::to_owned),
         };
-        let keeps_path = matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with('?'));
-        Self { path: if keeps_path { facts.uri.path() } else { path }.to_owned(), query }
+        let keeps_path =
+            matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with('?'));
+        Self {
+            path: if keeps_path { facts.uri.path() } else { path }.to_owned(),
+            query,
+        }
     }
 
     fn into_uri(self) -> Option<Uri> {
@@ -153,7 +188,9 @@ impl Target {
 }
 
 fn split_query(target: &str) -> (&str, Option<&str>) {
-    target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
+    target
+        .split_once('?')
+        .map_or((target, None), |(path, query)| (path, Some(query)))
 }
 
 /// Returns a variable's value as a part of a path.
@@ -172,7 +209,9 @@ pub(crate) fn in_path(variable: &Variable, value: &str) -> String {
 pub(crate) fn in_query(variable: &Variable, value: &str) -> String {
     let plain: Cow<'_, [u8]> = match variable {
         Variable::Query | Variable::OriginalQuery => return value.to_owned(),
-        Variable::Path | Variable::OriginalPath | Variable::Capture(_) => percent_decode_str(value).into(),
+        Variable::Path | Variable::OriginalPath | Variable::Capture(_) => {
+            percent_decode_str(value).into()
+        }
         _ => value.as_bytes().into(),
     };
     form_urlencoded::byte_serialize(&plain).collect()
@@ -188,10 +227,14 @@ fn folded_bytes(path: &str) -> impl Iterator<Item = (usize, u8)> {
     let mut at = 0;
     std::iter::from_fn(move || {
         let (start, rest) = (at, path.as_bytes().get(at..)?);
-        let is_escape =
-            matches!(rest, [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
+        let is_escape = matches!(rest, [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
         at += if is_escape { 3 } else { 1 };
-        Some((start, percent_encoding::percent_decode(rest).next()?.to_ascii_lowercase()))
+        Some((
+            start,
+            percent_encoding::percent_decode(rest)
+                .next()?
+                .to_ascii_lowercase(),
+        ))
     })
 }
 
@@ -207,14 +250,21 @@ pub(crate) fn strip_prefix<'p>(path: &'p str, prefix: &str) -> &'p str {
         }
         previous = wanted;
     }
-    bytes.next().map_or("", |(at, _)| path.get(at..).unwrap_or(path))
+    bytes
+        .next()
+        .map_or("", |(at, _)| path.get(at..).unwrap_or(path))
 }
 
 fn strip_suffix<'p>(path: &'p str, suffix: &str) -> &'p str {
-    let (bytes, wanted): (Vec<_>, Vec<_>) = (folded_bytes(path).collect(), folded_bytes(suffix).collect());
-    let end = bytes.len().checked_sub(wanted.len()).map(|from| &bytes[from..]);
+    let (bytes, wanted): (Vec<_>, Vec<_>) =
+        (folded_bytes(path).collect(), folded_bytes(suffix).collect());
+    let end = bytes
+        .len()
+        .checked_sub(wanted.len())
+        .map(|from| &bytes[from..]);
     let end = end.filter(|end| end.iter().zip(&wanted).all(|(one, other)| one.1 == other.1));
-    end.and_then(|end| path.get(..end.first()?.0)).unwrap_or(path)
+    end.and_then(|end| path.get(..end.first()?.0))
+        .unwrap_or(path)
 }
 
 fn replace_text(text: &str, find: &str, with: &str, limit: usize) -> Option<String> {
@@ -223,7 +273,12 @@ fn replace_text(text: &str, find: &str, with: &str, limit: usize) -> Option<Stri
 }
 
 /// Replaces up to `limit` matches. `$1` in `with` stands for a group. Returns `None` if the result grows too long.
-pub(crate) fn replace_matches(text: &str, regex: &RegexPattern, with: &str, limit: usize) -> Option<String> {
+pub(crate) fn replace_matches(
+    text: &str,
+    regex: &RegexPattern,
+    with: &str,
+    limit: usize,
+) -> Option<String> {
     let (mut replaced, mut end) = (String::new(), 0);
     for groups in regex.compiled().captures_iter(text).take(limit) {
         let whole = groups.get(0)?;
@@ -254,14 +309,26 @@ mod tests {
     #[test]
     fn each_rewrite_gives_its_target() {
         for (rewrite, target, expected) in [
-            ("strip_prefix = '/api'", "/api/a%2F%2Fb?c=d", "/a%2F%2Fb?c=d"),
+            (
+                "strip_prefix = '/api'",
+                "/api/a%2F%2Fb?c=d",
+                "/a%2F%2Fb?c=d",
+            ),
             ("strip_prefix = '/api'", "//%41PI//a", "/a"),
             ("strip_prefix = '/api'", "/%2fapi/a", "/a"),
             ("strip_prefix = '/api'", "/api?a", "/?a"),
             ("strip_prefix = '/api'", "/ap", "/ap"),
             ("strip_suffix = '.php'", "/a.P%48P?b.php", "/a?b.php"),
-            ("find = 'a'\nreplace = 'b c'\nlimit = 1", "/aa?aa", "/b%20ca?b%20ca"),
-            ("regex = '^/r/(.*)'\nreplace = '/$1/x?'", "/r/a?b", "/a/x%3F?b"),
+            (
+                "find = 'a'\nreplace = 'b c'\nlimit = 1",
+                "/aa?aa",
+                "/b%20ca?b%20ca",
+            ),
+            (
+                "regex = '^/r/(.*)'\nreplace = '/$1/x?'",
+                "/r/a?b",
+                "/a/x%3F?b",
+            ),
             ("to = '/v2{uri}'", "/a?b", "/v2/a?b"),
             ("to = '/v2{path}'", "/a?b", "/v2/a?b"),
             ("to = '/a?'", "/b?c", "/a"),
@@ -272,13 +339,22 @@ mod tests {
                 "/%0D%0A%20%3F%23&%25?b=%0D%0A+%3F%23%26%25",
             ),
         ] {
-            assert_eq!(rewritten(rewrite, target).as_deref(), Some(expected), "{rewrite} {target}");
+            assert_eq!(
+                rewritten(rewrite, target).as_deref(),
+                Some(expected),
+                "{rewrite} {target}"
+            );
         }
     }
 
     #[test]
     fn a_request_cannot_climb_or_inflate_the_path() {
-        for target in ["/?a=.", "/?a=../secret", "/?a=..;/secret", "/?a=..%5Csecret"] {
+        for target in [
+            "/?a=.",
+            "/?a=../secret",
+            "/?a=..;/secret",
+            "/?a=..%5Csecret",
+        ] {
             assert_eq!(rewritten("to = '/public/{query.a}'", target), None);
         }
         assert_eq!(rewritten("find = 'x'\nreplace = ''", "/a/.x./b"), None);

@@ -22,15 +22,32 @@ impl UpstreamChoice {
         let [request, response] = [&route.request_edits, &route.response_edits]
             .map(|edits| edits.as_ref().filter(|edits| edits.names_upstream));
         (route.hash_key.is_some() || request.is_some() || response.is_some()).then(|| {
-            let hash_key = route.hash_key.as_ref().and_then(|key| facts.header_value(key));
-            Box::new(Self { hash_key, values: request.map(|edits| edits.values(facts)), unedited: None })
+            let hash_key = route
+                .hash_key
+                .as_ref()
+                .and_then(|key| facts.header_value(key));
+            Box::new(Self {
+                hash_key,
+                values: request.map(|edits| edits.values(facts)),
+                unedited: None,
+            })
         })
     }
 
     /// Applies the request's header edits for an attempt at this upstream, if they had to wait for it.
-    pub(crate) fn edit_headers(&mut self, route: &Route, address: &str, headers: &mut UpstreamHeaders) {
-        let (Some(edits), Some(values)) = (&route.request_edits, &mut self.values) else { return };
-        let mut edited = self.unedited.get_or_insert_with(|| headers.to_map()).clone();
+    pub(crate) fn edit_headers(
+        &mut self,
+        route: &Route,
+        address: &str,
+        headers: &mut UpstreamHeaders,
+    ) {
+        let (Some(edits), Some(values)) = (&route.request_edits, &mut self.values) else {
+            return;
+        };
+        let mut edited = self
+            .unedited
+            .get_or_insert_with(|| headers.to_map())
+            .clone();
         values.set_upstream(address);
         edits.apply(values.clone(), &mut edited);
         *headers = UpstreamHeaders::Edited(edited);

@@ -34,8 +34,13 @@ impl HostPattern {
             Self::Any => true,
             Self::Exact(name) => host.eq_ignore_ascii_case(name),
             Self::Below(suffix) => {
-                let Some(cut) = host.len().checked_sub(suffix.len()) else { return false };
-                cut > 0 && host.get(cut..).is_some_and(|end| end.eq_ignore_ascii_case(suffix))
+                let Some(cut) = host.len().checked_sub(suffix.len()) else {
+                    return false;
+                };
+                cut > 0
+                    && host
+                        .get(cut..)
+                        .is_some_and(|end| end.eq_ignore_ascii_case(suffix))
             }
         }
     }
@@ -86,7 +91,8 @@ mod tests {
         assert!(!host("*.example.org", "example.org"));
         assert!(!host("*.example.org", ".example.org"));
         assert!(!host("*.example.org", "badexample.org"));
-        let path = |pattern: &str, path: &str| PathPattern::new(pattern, false).matches(path, |_| false);
+        let path =
+            |pattern: &str, path: &str| PathPattern::new(pattern, false).matches(path, |_| false);
         assert!(path("/health", "/health") && !path("/health", "/health/"));
         assert!(path("/socket.io/*", "/socket.io/") && !path("/socket.io/*", "/socket.io"));
         assert!(path("/*", "/"));

@@ -29,11 +29,12 @@ use tiers::UpstreamSet;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{
-    Balance, Compression, ErrorPageSpec, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
-    RespondSpec, RewriteSpec, RouteSpec, Scheme, StatusPattern, Sticky, Template,
+    Balance, Compression, ErrorPageSpec, HeaderEdits, HealthSpec, MatchSpec, ProxySpec,
+    RedirectSpec, RespondSpec, RewriteSpec, RouteSpec, Scheme, StatusPattern, Sticky, Template,
 };
 use twinsite_model::{
-    FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
+    FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict,
+    rendezvous,
 };
 
 /// Immutable once published. A copy shares all large parts.
@@ -133,7 +134,9 @@ pub(crate) struct UpstreamGuard {
 impl UpstreamLoad {
     /// Applies the verdict from a new table. A recovered upstream begins its slow start.
     pub(crate) fn apply_verdict(&self, verdict: Verdict, slow_start: Duration) {
-        let was_unhealthy = self.was_unhealthy.swap(verdict == Verdict::Unhealthy, Ordering::Relaxed);
+        let was_unhealthy = self
+            .was_unhealthy
+            .swap(verdict == Verdict::Unhealthy, Ordering::Relaxed);
         if was_unhealthy && verdict != Verdict::Unhealthy {
             self.slow_start_state.begin(slow_start);
             self.loss.review(None);
@@ -146,7 +149,8 @@ impl UpstreamLoad {
     }
 
     pub(crate) fn set_given_up(&self, given_up: bool) {
-        self.given_up.send_if_modified(|known| std::mem::replace(known, given_up) != given_up);
+        self.given_up
+            .send_if_modified(|known| std::mem::replace(known, given_up) != given_up);
     }
 
     pub(crate) fn open(self: &Arc<Self>, tunnel: bool) -> UpstreamGuard {
@@ -154,7 +158,11 @@ impl UpstreamLoad {
         if tunnel {
             self.tunnels.fetch_add(1, Ordering::Relaxed);
         }
-        UpstreamGuard { load: Arc::clone(self), slot: None, tunnel }
+        UpstreamGuard {
+            load: Arc::clone(self),
+            slot: None,
+            tunnel,
+        }
     }
 }
 
@@ -265,21 +273,28 @@ impl RoutingTable {
 
     /// Returns the scheme of a port of a floating IP.
     pub(crate) fn scheme_at(&self, ip: &FloatingIpName, port: u16) -> Scheme {
-        let is_tls = self.tls_ports.get(ip).is_some_and(|ports| ports.contains(&port));
+        let is_tls = self
+            .tls_ports
+            .get(ip)
+            .is_some_and(|ports| ports.contains(&port));
         if is_tls { Scheme::Https } else { Scheme::Http }
     }
 
     /// Returns the index of the first route that matches a request.
     pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
         let (host, path) = (facts.host.name(), facts.uri.path());
-        let place = self.routes.iter().position(|route| route.is_for(host, path, facts, facts))?;
+        let place = self
+            .routes
+            .iter()
+            .position(|route| route.is_for(host, path, facts, facts))?;
         // A password for one route opens no earlier route.
         std::iter::successors(Some(place), |place| self.closed_before(*place, facts)).last()
     }
 
     /// The sites in the order in which their upstreams are preferred.
     pub(crate) fn site_order(&self, ip: Option<&FloatingIpName>) -> &[SiteName] {
-        ip.and_then(|ip| self.site_orders.get(ip)).unwrap_or(&self.default_order)
+        ip.and_then(|ip| self.site_orders.get(ip))
+            .unwrap_or(&self.default_order)
     }
 
     /// The upstream of that name.
@@ -289,7 +304,8 @@ impl RoutingTable {
 
     /// The upstream of that name, if the route may use it.
     pub(crate) fn of_route(&self, route: &Route, name: &UpstreamName) -> Option<&Upstream> {
-        self.upstream(name).filter(|upstream| self.sets[route.selection.set].contains(upstream.index))
+        self.upstream(name)
+            .filter(|upstream| self.sets[route.selection.set].contains(upstream.index))
     }
 
     /// The upstream with this id, if the route may use it.
@@ -300,7 +316,9 @@ impl RoutingTable {
     /// The upstream with this id, if it belongs to the selection.
     pub(crate) fn selected(&self, selection: &Selection, id: u64) -> Option<&Upstream> {
         let index = *self.by_id.get(&id)?;
-        self.sets[selection.set].contains(index).then(|| &self.upstreams[index])
+        self.sets[selection.set]
+            .contains(index)
+            .then(|| &self.upstreams[index])
     }
 
     /// Whether a room stays at the upstream even without tunnels.
@@ -318,7 +336,11 @@ impl RoutingTable {
         if upstream.may_be_replica {
             return self.unhealthy.contains_key(&upstream.index);
         }
-        upstream.load.is_lost() && !upstream.sets.iter().any(|set| self.set_keeps_rooms(*set, upstream))
+        upstream.load.is_lost()
+            && !upstream
+                .sets
+                .iter()
+                .any(|set| self.set_keeps_rooms(*set, upstream))
     }
 
     /// Returns the groups of upstreams to try, best first: healthy ones site by site, then unknown ones, then
@@ -331,8 +353,12 @@ impl RoutingTable {
         selection: &'a Selection,
         ip: Option<&FloatingIpName>,
     ) -> impl Iterator<Item = &'a [usize]> {
-        const ORDER: [Verdict; 4] =
-            [Verdict::Healthy, Verdict::Unknown, Verdict::Draining, Verdict::Unhealthy];
+        const ORDER: [Verdict; 4] = [
+            Verdict::Healthy,
+            Verdict::Unknown,
+            Verdict::Draining,
+            Verdict::Unhealthy,
+        ];
         let set = &*self.sets[selection.set];
         let verdicts = ORDER.into_iter().filter(|verdict| match verdict {
             Verdict::Healthy | Verdict::Draining => true,
@@ -342,7 +368,9 @@ impl RoutingTable {
         let sites = self.site_order(ip);
         verdicts.flat_map(move |verdict| {
             let by_site = set.with_verdict(verdict);
-            sites.iter().filter_map(move |site| by_site?.get(site).map(|tier| tier.as_slice()))
+            sites
+                .iter()
+                .filter_map(move |site| by_site?.get(site).map(|tier| tier.as_slice()))
         })
     }
 }
@@ -350,23 +378,34 @@ impl RoutingTable {
 impl Route {
     fn new(spec: &RouteSpec, selection: Selection, tally: Arc<RequestStats>) -> Self {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
-        let is_closed =
-            spec.basic_auth.is_some() || spec.respond.as_ref().is_some_and(|respond| respond.status >= 400);
+        let is_closed = spec.basic_auth.is_some()
+            || spec
+                .respond
+                .as_ref()
+                .is_some_and(|respond| respond.status >= 400);
         let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
         Self {
             name: spec.name.clone(),
             id: rendezvous::score(spec.name.as_str(), &[]),
             tally,
-            hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
+            hosts: spec
+                .hosts
+                .iter()
+                .map(|host| HostPattern::new(host))
+                .collect(),
             decoded_path: path.decoded().filter(|_| is_closed),
             path,
             is_closed,
             closes_paths: is_closed
-                && (spec.path != "/*" || spec.matches.required_tables().into_iter().any(names_paths)),
+                && (spec.path != "/*"
+                    || spec.matches.required_tables().into_iter().any(names_paths)),
             reads_path: spec.path != "/*" || reads_path(&spec.matches),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             rewrites: super::rewrite::of_route(spec),
-            files: spec.files.as_ref().map(|files| Arc::new(FileServer::new(files))),
+            files: spec
+                .files
+                .as_ref()
+                .map(|files| Arc::new(FileServer::new(files))),
             basic_auth: spec.basic_auth.as_ref().map(BasicAuth::new),
             error_pages: spec.error_pages.clone(),
             page_log: LogThrottle::new(),
@@ -383,7 +422,10 @@ impl Route {
             upgrades: spec.upgrades.clone(),
             connect_timeout: spec.connect_timeout.0,
             response_timeout: spec.response_timeout.0,
-            overdue_after: overdue_after(spec.eject_latency.map(|limit| limit.0), spec.response_timeout.0),
+            overdue_after: overdue_after(
+                spec.eject_latency.map(|limit| limit.0),
+                spec.response_timeout.0,
+            ),
             body_idle_timeout: spec.body_idle_timeout.0,
             tunnel_idle_timeout: spec.tunnel_idle_timeout.0,
         }
@@ -394,13 +436,24 @@ impl Route {
     }
 
     /// Whether the route takes a request under the name `alias`, whose path is `path`.
-    fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>, alias: &MatchInput<'_>) -> bool {
+    fn is_for(
+        &self,
+        host: &str,
+        path: &str,
+        facts: &MatchInput<'_>,
+        alias: &MatchInput<'_>,
+    ) -> bool {
         let folded = |glob: &_| alias.path_matches(glob);
-        let matches_decoded =
-            |pattern: &PathPattern| path.starts_with('/') && pattern.matches(alias.normal_path(), folded);
+        let matches_decoded = |pattern: &PathPattern| {
+            path.starts_with('/') && pattern.matches(alias.normal_path(), folded)
+        };
         self.has_host(host)
-            && (self.path.matches(path, folded) || self.decoded_path.as_ref().is_some_and(matches_decoded))
-            && self.matches.as_ref().is_none_or(|wanted| facts.matches_as(alias, wanted))
+            && (self.path.matches(path, folded)
+                || self.decoded_path.as_ref().is_some_and(matches_decoded))
+            && self
+                .matches
+                .as_ref()
+                .is_none_or(|wanted| facts.matches_as(alias, wanted))
     }
 }
 
@@ -432,7 +485,10 @@ pub(crate) fn stretched(wait: Duration, response_timeout: Duration) -> Duration 
 }
 
 /// Returns the wait after which a route's request is overdue.
-pub(crate) fn overdue_after(eject_latency: Option<Duration>, response_timeout: Duration) -> Duration {
+pub(crate) fn overdue_after(
+    eject_latency: Option<Duration>,
+    response_timeout: Duration,
+) -> Duration {
     eject_latency.unwrap_or_else(|| stretched(UNANSWERED_AFTER, response_timeout))
 }
 
@@ -445,12 +501,17 @@ pub(crate) struct FailureRule {
 
 impl FailureRule {
     pub(crate) fn of(spec: &RouteSpec) -> Option<Self> {
-        let (statuses, latency) = (spec.eject_status.clone(), spec.eject_latency.map(|latency| latency.0));
+        let (statuses, latency) = (
+            spec.eject_status.clone(),
+            spec.eject_latency.map(|latency| latency.0),
+        );
         (!statuses.is_empty() || latency.is_some()).then_some(Self { statuses, latency })
     }
 
     pub(crate) fn matches(&self, status: StatusCode, waited: Duration) -> bool {
-        self.statuses.iter().any(|pattern| pattern.matches(status.as_u16()))
+        self.statuses
+            .iter()
+            .any(|pattern| pattern.matches(status.as_u16()))
             || self.latency.is_some_and(|max| waited > max)
     }
 }

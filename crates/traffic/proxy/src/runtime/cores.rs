@@ -46,7 +46,15 @@ impl Cores {
     pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<AcceptedConnection>>) {
         let core = |number| {
             let (given, receiver) = mpsc::unbounded_channel();
-            (CoreHandle { number, given, taken: Arc::default(), runtime: OnceLock::new() }, receiver)
+            (
+                CoreHandle {
+                    number,
+                    given,
+                    taken: Arc::default(),
+                    runtime: OnceLock::new(),
+                },
+                receiver,
+            )
         };
         let (handles, receivers): (Vec<_>, _) = (0..count).map(core).unzip();
         (Self(handles.into()), receivers)
@@ -92,13 +100,21 @@ mod tests {
     #[test]
     fn a_connection_is_moved_only_from_a_much_busier_core() {
         let (cores, _receivers) = Cores::new(3);
-        for (loads, place) in
-            [([0, 0, 0], 0), ([2, 0, 1], 0), ([3, 1, 0], 2), ([100, 90, 90], 0), ([110, 90, 95], 1)]
-        {
+        for (loads, place) in [
+            ([0, 0, 0], 0),
+            ([2, 0, 1], 0),
+            ([3, 1, 0], 2),
+            ([100, 90, 90], 0),
+            ([110, 90, 95], 1),
+        ] {
             for (core, load) in cores.0.iter().zip(loads) {
                 core.taken.store(load, Ordering::Relaxed);
             }
-            assert_eq!(cores.for_new_connection(0).unwrap().number, place, "{loads:?}");
+            assert_eq!(
+                cores.for_new_connection(0).unwrap().number,
+                place,
+                "{loads:?}"
+            );
         }
     }
 }

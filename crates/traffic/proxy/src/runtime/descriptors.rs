@@ -25,7 +25,14 @@ impl Descriptors {
     pub fn raise() -> Self {
         let limit = getrlimit(Resource::Nofile);
         // This needs no privilege. If it fails anyway, the old limit stays.
-        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: limit.maximum,
+                ..limit
+            },
+        )
+        .ok();
         Self::now()
     }
 
@@ -34,13 +41,20 @@ impl Descriptors {
     /// Later, each doubling waits for an RCU grace period. That blocks every thread that opens a socket.
     pub fn grow_table(self) {
         let last = self.max.min(TABLE_MAX).saturating_sub(1);
-        drop(rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last.cast_signed())); // affects only latency
+        drop(rustix::io::fcntl_dupfd_cloexec(
+            std::io::stderr(),
+            last.cast_signed(),
+        )); // affects only latency
     }
 
     /// Reads the current limit.
     pub fn now() -> Self {
-        let max = getrlimit(Resource::Nofile).current.and_then(|max| u32::try_from(max).ok());
-        Self { max: max.unwrap_or(u32::MAX) }
+        let max = getrlimit(Resource::Nofile)
+            .current
+            .and_then(|max| u32::try_from(max).ok());
+        Self {
+            max: max.unwrap_or(u32::MAX),
+        }
     }
 
     /// Returns the limit.
@@ -50,7 +64,11 @@ impl Descriptors {
 
     const fn reserved(self) -> u32 {
         let quarter = self.max / 4;
-        if quarter < RESERVED_MAX { quarter } else { RESERVED_MAX }
+        if quarter < RESERVED_MAX {
+            quarter
+        } else {
+            RESERVED_MAX
+        }
     }
 
     const fn for_clients(self) -> u32 {
@@ -74,7 +92,9 @@ impl Descriptors {
 
     /// Returns the number of HTTP/2 requests that fit beside these connections. A few always fit, in the reserve.
     pub(crate) fn streams_beside(self, connections: u32) -> u32 {
-        self.for_clients().saturating_sub(connections.saturating_mul(OF_CONNECTION)).max(self.leaving_max())
+        self.for_clients()
+            .saturating_sub(connections.saturating_mul(OF_CONNECTION))
+            .max(self.leaving_max())
     }
 
     /// Maximum number of connections that have given way and are still closing. As many may be provisional.
@@ -85,7 +105,9 @@ impl Descriptors {
     /// Returns advice for the operator if the limit is too low for `connections_max`.
     pub fn shortage(self, connections_max: u32) -> Option<String> {
         let enough_for = self.connections_max();
-        let needed = connections_max.saturating_mul(OF_CONNECTION).saturating_add(RESERVED_MAX);
+        let needed = connections_max
+            .saturating_mul(OF_CONNECTION)
+            .saturating_add(RESERVED_MAX);
         (enough_for < connections_max).then(|| {
             format!(
                 "proxy.connections_max is {connections_max}, but a process started here may open {} files, enough for \
@@ -110,18 +132,33 @@ mod tests {
     #[test]
     fn the_node_keeps_a_reserve() {
         let enough_for = |max| Descriptors { max }.connections_max();
-        assert_eq!([0, 400, 1_024, 65_536].map(enough_for), [0, 150, 384, 32_256]);
+        assert_eq!(
+            [0, 400, 1_024, 65_536].map(enough_for),
+            [0, 150, 384, 32_256]
+        );
         assert_eq!(Descriptors { max: 65_536 }.shortage(10_000), None);
         let message = Descriptors { max: 1_024 }.shortage(10_000).unwrap();
-        assert!(message.contains("enough for 384") && message.contains("allow it 21024"), "{message}");
-        assert_eq!(Descriptors { max: 21_024 }.shortage(10_000), None, "the advised limit is enough");
+        assert!(
+            message.contains("enough for 384") && message.contains("allow it 21024"),
+            "{message}"
+        );
+        assert_eq!(
+            Descriptors { max: 21_024 }.shortage(10_000),
+            None,
+            "the advised limit is enough"
+        );
     }
 
     #[test]
     fn a_descriptor_number_shows_how_many_are_in_use() {
         let file = File::open("/dev/null").unwrap();
         let number = u32::try_from(file.as_raw_fd()).unwrap();
-        assert!(Descriptors { max: (number + 1) * 2 }.leaves_reserve(&file));
+        assert!(
+            Descriptors {
+                max: (number + 1) * 2
+            }
+            .leaves_reserve(&file)
+        );
         assert!(!Descriptors { max: number }.leaves_reserve(&file));
     }
 }

@@ -54,7 +54,10 @@ pub(crate) struct ConnectionState {
 impl ConnectionState {
     fn work(&self) -> Work {
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        match (is(&self.is_tunnel), is(&self.has_request) || is(&self.is_stalled)) {
+        match (
+            is(&self.is_tunnel),
+            is(&self.has_request) || is(&self.is_stalled),
+        ) {
             (true, _) => Work::Tunnel,
             (false, true) => Work::Request,
             (false, false) => Work::None,
@@ -65,8 +68,14 @@ impl ConnectionState {
 impl ClientMemory {
     /// Closes the connection with the least work, and among those the largest.
     fn close_one(&mut self) -> Option<()> {
-        let rank = |(bytes, state): &(usize, Arc<ConnectionState>)| (state.work(), std::cmp::Reverse(*bytes));
-        let key = *self.connections.iter().min_by_key(|(_, connection)| rank(connection))?.0;
+        let rank = |(bytes, state): &(usize, Arc<ConnectionState>)| {
+            (state.work(), std::cmp::Reverse(*bytes))
+        };
+        let key = *self
+            .connections
+            .iter()
+            .min_by_key(|(_, connection)| rank(connection))?
+            .0;
         let (bytes, state) = self.connections.remove(&key)?;
         self.bytes -= bytes;
         state.must_close.store(true, Ordering::Relaxed);
@@ -79,15 +88,23 @@ impl MemoryLedger {
     /// Replaces one connection's part of its client's bytes.
     fn set(&self, owner: &Owner, bytes: usize) {
         let mut clients = self.clients.lock();
-        let (client, key) = (clients.entry(owner.client).or_default(), Arc::as_ptr(&owner.state).addr());
+        let (client, key) = (
+            clients.entry(owner.client).or_default(),
+            Arc::as_ptr(&owner.state).addr(),
+        );
         client.bytes -= client.connections.remove(&key).map_or(0, |(old, _)| old);
         if bytes > 0 && !owner.state.must_close.load(Ordering::Relaxed) {
-            client.connections.insert(key, (bytes, Arc::clone(&owner.state)));
+            client
+                .connections
+                .insert(key, (bytes, Arc::clone(&owner.state)));
             client.bytes += bytes;
         }
         while client.bytes > owner.limit && client.close_one().is_some() {}
         let is_slowed = client.bytes >= owner.limit / 4;
-        match (std::mem::replace(&mut client.is_slowed, is_slowed), is_slowed) {
+        match (
+            std::mem::replace(&mut client.is_slowed, is_slowed),
+            is_slowed,
+        ) {
             (false, true) => drop(self.slowed.fetch_add(1, Ordering::Relaxed)),
             (true, false) => drop(self.slowed.fetch_sub(1, Ordering::Relaxed)),
             _ => {}
@@ -154,7 +171,9 @@ impl MemoryAccount {
 
     /// Counts the connection for this client from now on.
     pub(crate) fn assign(&self, admission: &Arc<Admission>, client: ClientKey, limits: &ProxySpec) {
-        let limit = (limits.connections_max as usize).saturating_mul(BYTES_PER_CONNECTION).max(LIMIT_MIN);
+        let limit = (limits.connections_max as usize)
+            .saturating_mul(BYTES_PER_CONNECTION)
+            .max(LIMIT_MIN);
         let owner = Owner {
             admission: Arc::clone(admission),
             client,
@@ -172,7 +191,10 @@ impl MemoryAccount {
             balance.charges += 1;
             balance.charges_peak = balance.charges_peak.max(balance.charges);
         });
-        Charge { account: Arc::clone(self), bytes }
+        Charge {
+            account: Arc::clone(self),
+            bytes,
+        }
     }
 
     /// Whether the client holds less than half of its limit, so that optional buffers are allowed.
@@ -187,7 +209,10 @@ impl MemoryAccount {
     }
 
     fn holds(&self, fraction: usize) -> bool {
-        self.balance().owner.as_ref().is_some_and(|owner| owner.admission.memory.holds(owner, fraction))
+        self.balance()
+            .owner
+            .as_ref()
+            .is_some_and(|owner| owner.admission.memory.holds(owner, fraction))
     }
 
     /// Completes when the connection must be closed.
@@ -226,7 +251,8 @@ impl Charge {
     pub(crate) fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
             let old = std::mem::replace(&mut self.bytes, bytes);
-            self.account.update(|balance| balance.bytes = balance.bytes + bytes - old);
+            self.account
+                .update(|balance| balance.bytes = balance.bytes + bytes - old);
         }
     }
 
@@ -253,25 +279,43 @@ mod tests {
 
     #[test]
     fn a_client_is_slowed_down_then_loses_idle_connections_and_its_calls_last() {
-        let (admission, limits) =
-            (Admission::new(Descriptors::now()), ProxySpec { connections_max: 1, ..ProxySpec::default() });
+        let (admission, limits) = (
+            Admission::new(Descriptors::now()),
+            ProxySpec {
+                connections_max: 1,
+                ..ProxySpec::default()
+            },
+        );
         let open = |work, mebibytes: usize| {
             let account = Arc::<MemoryAccount>::default();
             account.assign(&admission, ClientKey::of([10, 0, 0, 1].into()), &limits);
-            account.state.has_request.store(work == Work::Request, Ordering::Relaxed);
-            account.state.is_tunnel.store(work == Work::Tunnel, Ordering::Relaxed);
+            account
+                .state
+                .has_request
+                .store(work == Work::Request, Ordering::Relaxed);
+            account
+                .state
+                .is_tunnel
+                .store(work == Work::Tunnel, Ordering::Relaxed);
             account.charge(mebibytes << 20)
         };
         let mut call = open(Work::Tunnel, 15);
         assert_eq!(call.account.read_limit(), None);
         let (request, idle) = (open(Work::Request, 20), open(Work::None, 10));
         assert_eq!(call.account.read_limit(), Some(SLOW_READ_BYTES));
-        for (mebibytes, closed) in
-            [(34, [false; 3]), (35, [true, false, false]), (45, [true, true, false]), (65, [true; 3])]
-        {
+        for (mebibytes, closed) in [
+            (34, [false; 3]),
+            (35, [true, false, false]),
+            (45, [true, true, false]),
+            (65, [true; 3]),
+        ] {
             call.set(mebibytes << 20);
             assert_eq!(
-                [&idle, &request, &call].map(|it| it.account.state.must_close.load(Ordering::Relaxed)),
+                [&idle, &request, &call].map(|it| it
+                    .account
+                    .state
+                    .must_close
+                    .load(Ordering::Relaxed)),
                 closed
             );
         }

@@ -34,7 +34,10 @@ impl Wake for WakeFlag {
 
 /// Wraps a future so that it is polled only after it wakes the task.
 pub(crate) const fn poll_on_wake<F: Future + Unpin>(future: F) -> PollOnWake<F> {
-    PollOnWake { future, wake_flag: None }
+    PollOnWake {
+        future,
+        wake_flag: None,
+    }
 }
 
 impl<F: Future + Unpin> Future for PollOnWake<F> {
@@ -42,7 +45,9 @@ impl<F: Future + Unpin> Future for PollOnWake<F> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = &mut *self;
-        let known = this.wake_flag.take_if(|(wake_flag, _)| !wake_flag.task.will_wake(cx.waker()));
+        let known = this
+            .wake_flag
+            .take_if(|(wake_flag, _)| !wake_flag.task.will_wake(cx.waker()));
         drop(known); // it belongs to another task
         if let Some((wake_flag, _)) = &this.wake_flag
             && !wake_flag.rang.load(Ordering::Relaxed)
@@ -50,7 +55,10 @@ impl<F: Future + Unpin> Future for PollOnWake<F> {
             return Poll::Pending;
         }
         let (wake_flag, waker) = this.wake_flag.get_or_insert_with(|| {
-            let wake_flag = Arc::new(WakeFlag { rang: AtomicBool::new(false), task: cx.waker().clone() });
+            let wake_flag = Arc::new(WakeFlag {
+                rang: AtomicBool::new(false),
+                task: cx.waker().clone(),
+            });
             (Arc::clone(&wake_flag), wake_flag.into())
         });
         // Clear the flag before polling, so that no later wake-up is missed.
@@ -71,7 +79,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_future_is_polled_only_after_its_own_wake() {
         let tasks = tokio::task::LocalSet::new();
-        let polls = tasks.run_until(async { tokio::task::spawn_local(count_polls_with_one_wake()).await });
+        let polls =
+            tasks.run_until(async { tokio::task::spawn_local(count_polls_with_one_wake()).await });
         assert_eq!(polls.await.unwrap(), 2);
     }
 
@@ -102,7 +111,9 @@ mod tests {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), all).await.expect("its own wake-up arrives");
+        tokio::time::timeout(Duration::from_secs(10), all)
+            .await
+            .expect("its own wake-up arrives");
         polls.get()
     }
 
@@ -110,9 +121,11 @@ mod tests {
     async fn the_future_can_move_to_another_task() {
         let mut waited = poll_on_wake(Box::pin(tokio::time::sleep(Duration::from_millis(20))));
         assert!(
-            poll_fn(|_| Poll::Ready(Pin::new(&mut waited).poll(&mut Context::from_waker(Waker::noop()))))
-                .await
-                .is_pending()
+            poll_fn(|_| Poll::Ready(
+                Pin::new(&mut waited).poll(&mut Context::from_waker(Waker::noop()))
+            ))
+            .await
+            .is_pending()
         );
         let waiting = tokio::spawn(tokio::time::timeout(Duration::from_secs(10), waited));
         assert!(waiting.await.unwrap().is_ok());

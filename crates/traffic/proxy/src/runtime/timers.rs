@@ -11,7 +11,10 @@ use tokio::time::{Instant, Sleep, sleep_until};
 /// several times faster than the exact clock (`clock_gettime(2)`, `CLOCK_MONOTONIC_COARSE`).
 pub(crate) fn coarse_now() -> Duration {
     let now = clock_gettime(ClockId::MonotonicCoarse);
-    Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or_default())
+    Duration::new(
+        now.tv_sec.unsigned_abs(),
+        u32::try_from(now.tv_nsec).unwrap_or_default(),
+    )
 }
 
 /// A timer that moves to a later deadline only after it has fired, because a reset costs more than most requests wait.
@@ -23,7 +26,9 @@ pub(crate) struct LazyTimer {
 impl LazyTimer {
     /// Ready once the deadline has passed.
     pub(crate) fn poll_until(&mut self, cx: &mut Context<'_>, over: Instant) -> Poll<()> {
-        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(over)));
+        let timer = self
+            .timer
+            .get_or_insert_with(|| Box::pin(sleep_until(over)));
         if timer.deadline() > over {
             timer.as_mut().reset(over);
         }
@@ -46,7 +51,11 @@ pub(crate) struct IdleTimeout {
 
 impl IdleTimeout {
     pub(crate) const fn new(limit: Duration) -> Self {
-        Self { limit, since: None, timer: LazyTimer { timer: None } }
+        Self {
+            limit,
+            since: None,
+            timer: LazyTimer { timer: None },
+        }
     }
 
     pub(crate) const fn limit(&self) -> Duration {
@@ -79,7 +88,12 @@ mod tests {
     async fn the_timer_follows_earlier_and_later_deadlines() {
         let mut timer = LazyTimer::default();
         let ms = Duration::from_millis;
-        for (waits, is_over) in [(ms(20), true), (ms(3_600_000), false), (ms(20), true), (ms(40), true)] {
+        for (waits, is_over) in [
+            (ms(20), true),
+            (ms(3_600_000), false),
+            (ms(20), true),
+            (ms(40), true),
+        ] {
             let over = Instant::now() + waits;
             let waiting = poll_fn(|cx| timer.poll_until(cx, over));
             let waited = tokio::time::timeout(ms(1_000).min(waits * 50), waiting).await;

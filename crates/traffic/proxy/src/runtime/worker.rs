@@ -81,14 +81,18 @@ const NICER: i32 = 5;
 fn lower_priority() {
     let core = Some(gettid());
     // If this is not permitted, the worker keeps its normal priority.
-    getpriority_process(core).and_then(|nice| setpriority_process(core, nice + NICER)).ok();
+    getpriority_process(core)
+        .and_then(|nice| setpriority_process(core, nice + NICER))
+        .ok();
 }
 
 /// Runs a core until it is stopped.
 pub(crate) fn run(start: WorkerConfig) -> io::Result<()> {
     lower_priority();
     // With a `LocalSet`, waking one task would wake the whole set, which costs a system call.
-    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build_local(LocalOptions::default())?;
     runtime.block_on(work(start))
 }
 
@@ -114,9 +118,10 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         open,
         stop,
     } = start;
-    let name_header =
-        HeaderValue::from_str(options.name.as_str()).unwrap_or_else(|_| HeaderValue::from_static("unnamed")); // names are letters, digits and dashes
-    let class = |class: &'static str| metrics::counter!("twinsite_proxy_answers_total", "class" => class);
+    let name_header = HeaderValue::from_str(options.name.as_str())
+        .unwrap_or_else(|_| HeaderValue::from_static("unnamed")); // names are letters, digits and dashes
+    let class =
+        |class: &'static str| metrics::counter!("twinsite_proxy_answers_total", "class" => class);
     crate::accept::rejections::register();
     let core = Rc::new(Core {
         number,
@@ -135,7 +140,13 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         failures,
         outcomes: OutcomeCounters::new(),
         monitor,
-        answers: [class("1xx"), class("2xx"), class("3xx"), class("4xx"), class("5xx")],
+        answers: [
+            class("1xx"),
+            class("2xx"),
+            class("3xx"),
+            class("4xx"),
+            class("5xx"),
+        ],
         options,
     });
     for (scheme, listener) in listeners {
@@ -171,13 +182,31 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
 
 /// Serves the connections that other listeners pass to this core.
 async fn serve_given(core: Rc<Core>, mut given: mpsc::UnboundedReceiver<AcceptedConnection>) {
-    while let Some(AcceptedConnection { stream, ends, role, group, counted, permit, open }) =
-        given.recv().await
+    while let Some(AcceptedConnection {
+        stream,
+        ends,
+        role,
+        group,
+        counted,
+        permit,
+        open,
+    }) = given.recv().await
     {
-        let place = ConnectionGuard { _counted: counted, permit, _open: open };
+        let place = ConnectionGuard {
+            _counted: counted,
+            permit,
+            _open: open,
+        };
         match tokio::net::TcpStream::from_std(stream) {
             Ok(stream) => {
-                drop(tokio::task::spawn_local(serve(Rc::clone(&core), stream, ends, role, group, place)));
+                drop(tokio::task::spawn_local(serve(
+                    Rc::clone(&core),
+                    stream,
+                    ends,
+                    role,
+                    group,
+                    place,
+                )));
             }
             Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }
@@ -209,26 +238,53 @@ impl CoreListener {
     }
 
     fn admit(&self, stream: tokio::net::TcpStream) {
-        let Some(ends) = Endpoints::of(&stream) else { return };
+        let Some(ends) = Endpoints::of(&stream) else {
+            return;
+        };
         let table = self.core.table();
         let role = table.port_role(self.scheme, ends.server.port());
         let is_clear = role == PortRole::Http;
-        let Some(core) = self.cores.for_new_connection(self.core.number) else { return };
-        let Some(permit) =
-            self.core.admission.acquire(&core.taken, &stream, ends.client.ip(), &table.limits, is_clear)
-        else {
+        let Some(core) = self.cores.for_new_connection(self.core.number) else {
+            return;
+        };
+        let Some(permit) = self.core.admission.acquire(
+            &core.taken,
+            &stream,
+            ends.client.ip(),
+            &table.limits,
+            is_clear,
+        ) else {
             return;
         };
         let group = Arc::clone(&self.own);
         let counted = group.count(CounterKind::Connection);
         if core.number == self.core.number {
-            let place = ConnectionGuard { _counted: counted, permit, _open: None };
-            tokio::task::spawn_local(serve(Rc::clone(&self.core), stream, ends, role, group, place));
+            let place = ConnectionGuard {
+                _counted: counted,
+                permit,
+                _open: None,
+            };
+            tokio::task::spawn_local(serve(
+                Rc::clone(&self.core),
+                stream,
+                ends,
+                role,
+                group,
+                place,
+            ));
             return;
         }
         match stream.into_std() {
             Ok(stream) => {
-                core.give(AcceptedConnection { stream, ends, role, group, counted, permit, open: None });
+                core.give(AcceptedConnection {
+                    stream,
+                    ends,
+                    role,
+                    group,
+                    counted,
+                    permit,
+                    open: None,
+                });
             }
             Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }
@@ -254,5 +310,8 @@ impl CoreListener {
 
 /// Whether the client closed the connection while it was queued. Such an error is harmless.
 fn is_client_error(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset
+    )
 }

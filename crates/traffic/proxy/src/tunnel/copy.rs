@@ -66,7 +66,10 @@ impl Relay {
             holding_back: false,
             upwards_first: true,
             load: Arc::clone(&tunnel.opened.load),
-            in_room: tunnel.live.as_ref().map(|live| Arc::clone(&live.close_signal)),
+            in_room: tunnel
+                .live
+                .as_ref()
+                .map(|live| Arc::clone(&live.close_signal)),
         }
     }
 
@@ -88,7 +91,8 @@ impl Relay {
             let down = self.poll_down(cx, &mut received);
             (self.poll_up(cx, &mut sent), down)
         };
-        self.unsent.set(self.to_upstream.held_bytes() + self.to_client.held_bytes());
+        self.unsent
+            .set(self.to_upstream.held_bytes() + self.to_client.held_bytes());
         if sent || received {
             self.active = coarse_now();
         }
@@ -106,20 +110,27 @@ impl Relay {
     }
 
     fn poll_up(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
-        self.to_upstream.poll(cx, &mut self.client, &mut self.upstream, moved, |_| true)
+        self.to_upstream
+            .poll(cx, &mut self.client, &mut self.upstream, moved, |_| true)
     }
 
     fn poll_down(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
         let (boundary, holding_back) = (&mut self.boundary, self.holding_back);
-        self.to_client.poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
-            let Some(boundary) = boundary else { return true };
-            boundary.take(bytes);
-            !holding_back || !boundary.is_between_frames()
-        })
+        self.to_client
+            .poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
+                let Some(boundary) = boundary else {
+                    return true;
+                };
+                boundary.take(bytes);
+                !holding_back || !boundary.is_between_frames()
+            })
     }
 
     fn is_between_frames(&self) -> bool {
-        self.boundary.as_ref().is_some_and(FrameBoundary::is_between_frames) && self.to_client.is_empty()
+        self.boundary
+            .as_ref()
+            .is_some_and(FrameBoundary::is_between_frames)
+            && self.to_client.is_empty()
     }
 
     /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits briefly for the
@@ -170,7 +181,11 @@ impl Direction {
     /// `first` was read ahead during the handshake.
     fn new(first: Bytes) -> Self {
         // Even an empty slice of the handshake buffer would keep that buffer alive as long as the tunnel.
-        let rest = if first.is_empty() { Bytes::new() } else { first };
+        let rest = if first.is_empty() {
+            Bytes::new()
+        } else {
+            first
+        };
         Self {
             last_read: rest.len(),
             total: 0,
@@ -188,7 +203,11 @@ impl Direction {
 
     /// Returns the memory of the data that waits here, and of its copy in TLS.
     fn held_bytes(&self) -> usize {
-        if self.is_empty() && !self.unflushed { 0 } else { 2 * self.last_read }
+        if self.is_empty() && !self.unflushed {
+            0
+        } else {
+            2 * self.last_read
+        }
     }
 
     /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns whether to continue.
@@ -209,7 +228,11 @@ impl Direction {
                 (*moved, self.unflushed) = (true, true);
                 // An empty rest would keep its buffer.
                 let is_all = count == self.rest.len();
-                let taken = if is_all { std::mem::take(&mut self.rest) } else { self.rest.split_to(count) };
+                let taken = if is_all {
+                    std::mem::take(&mut self.rest)
+                } else {
+                    self.rest.split_to(count)
+                };
                 if !wrote(&taken) && self.is_empty() {
                     return Poll::Pending; // the caller requested the pause and checks the state itself
                 }
@@ -284,7 +307,11 @@ mod tests {
     struct EndlessStream;
 
     impl AsyncRead for EndlessStream {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Waker<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Waker<'_>,
+            buf: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
             let room = buf.remaining();
             buf.initialize_unfilled().fill(0x5a);
             buf.advance(room);
@@ -293,7 +320,11 @@ mod tests {
     }
 
     impl AsyncWrite for EndlessStream {
-        fn poll_write(self: Pin<&mut Self>, _: &mut Waker<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        fn poll_write(
+            self: Pin<&mut Self>,
+            _: &mut Waker<'_>,
+            buf: &[u8],
+        ) -> Poll<io::Result<usize>> {
             Poll::Ready(Ok(buf.len()))
         }
 
@@ -331,7 +362,10 @@ mod tests {
             },
         );
         assert!(turn.is_pending() && moved);
-        assert!(written > READ_BYTES && written < STEPS_MAX * READ_BYTES, "{written}");
+        assert!(
+            written > READ_BYTES && written < STEPS_MAX * READ_BYTES,
+            "{written}"
+        );
         assert!(woken.0.load(Ordering::Relaxed), "there is more to do");
     }
 }

@@ -20,8 +20,8 @@ impl FrameBoundary {
     pub(crate) fn take(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.payload_left > 0 {
-                let skipped =
-                    usize::try_from(self.payload_left).map_or(bytes.len(), |left| left.min(bytes.len()));
+                let skipped = usize::try_from(self.payload_left)
+                    .map_or(bytes.len(), |left| left.min(bytes.len()));
                 self.payload_left -= skipped as u64;
                 bytes = &bytes[skipped..];
                 continue;
@@ -58,7 +58,9 @@ impl FrameBoundary {
     fn payload_length(&self) -> u64 {
         match self.head[1] & 0x7f {
             126 => u64::from(u16::from_be_bytes([self.head[2], self.head[3]])),
-            127 => self.head[2..10].iter().fold(0, |length, byte| length << 8 | u64::from(*byte)),
+            127 => self.head[2..10]
+                .iter()
+                .fold(0, |length, byte| length << 8 | u64::from(*byte)),
             short => u64::from(short),
         }
     }

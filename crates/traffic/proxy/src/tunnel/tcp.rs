@@ -45,21 +45,39 @@ struct Accounting {
 }
 
 /// Passes a connection to an upstream of a route. Returns when its tunnel has started.
-pub(crate) async fn serve(core: Rc<Core>, context: &Context, client: ClientStream, route: &RouteName) {
+pub(crate) async fn serve(
+    core: Rc<Core>,
+    context: &Context,
+    client: ClientStream,
+    route: &RouteName,
+) {
     let table = core.table();
-    let Some(route) = table.tcp_routes.iter().find(|known| known.spec.name == *route) else {
+    let Some(route) = table
+        .tcp_routes
+        .iter()
+        .find(|known| known.spec.name == *route)
+    else {
         return reset(&client);
     };
     let (began, mut phases) = (Instant::now(), context.group.phases());
-    let record =
-        core.access_log.is_some().then(|| Box::new(Record::of_tcp(context.client.ip(), &route.spec.name)));
+    let record = core
+        .access_log
+        .is_some()
+        .then(|| Box::new(Record::of_tcp(context.client.ip(), &route.spec.name)));
     let connected = tokio::select! {
         biased;
         () = is_closed(&mut phases) => return reset(&client),
         connected = connect(&core, context, &table, route) => connected,
     };
-    route.tally.count(core.number, sample(connected.is_ok(), began));
-    let mut accounting = Accounting { core, route: Arc::clone(&route.tally), began, record };
+    route
+        .tally
+        .count(core.number, sample(connected.is_ok(), began));
+    let mut accounting = Accounting {
+        core,
+        route: Arc::clone(&route.tally),
+        began,
+        record,
+    };
     match connected {
         Ok((name, tunnel, upstream)) => {
             if let Some(record) = &mut accounting.record {
@@ -81,8 +99,17 @@ pub(crate) async fn serve(core: Rc<Core>, context: &Context, client: ClientStrea
 
 /// A connection counts like the request of a WebSocket.
 fn sample(is_connected: bool, began: Instant) -> RequestSample {
-    let status = if is_connected { StatusCode::SWITCHING_PROTOCOLS } else { StatusCode::BAD_GATEWAY };
-    RequestSample { status: status.as_u16(), duration: began.elapsed(), bytes_in: 0, bytes_out: 0 }
+    let status = if is_connected {
+        StatusCode::SWITCHING_PROTOCOLS
+    } else {
+        StatusCode::BAD_GATEWAY
+    };
+    RequestSample {
+        status: status.as_u16(),
+        duration: began.elapsed(),
+        bytes_in: 0,
+        bytes_out: 0,
+    }
 }
 
 /// Tries the upstreams in turn. That is safe, because none of the client's bytes was sent.
@@ -95,15 +122,27 @@ async fn connect(
     if !core.admission.confirm(&context.place.permit.share) {
         return Err(TcpError::NodeFull);
     }
-    let ip = context.group.authority.as_ref().map(|authority| authority.ip());
+    let ip = context
+        .group
+        .authority
+        .as_ref()
+        .map(|authority| authority.ip());
     let (mut tried, mut error) = (Vec::new(), TcpError::NoUpstream);
     while tried.len() < ATTEMPTS_MAX
-        && let Some(upstream) =
-            choose(table, &route.selection, ip, context.address.as_bytes(), &tried, &core.turns)
+        && let Some(upstream) = choose(
+            table,
+            &route.selection,
+            ip,
+            context.address.as_bytes(),
+            &tried,
+            &core.turns,
+        )
     {
         let began = Instant::now();
         let result = attempt(core, context, route, upstream).await;
-        upstream.tally.count(core.number, sample(result.is_ok(), began));
+        upstream
+            .tally
+            .count(core.number, sample(result.is_ok(), began));
         match result {
             Ok((tunnel, stream)) => return Ok((upstream.name.clone(), tunnel, stream)),
             Err(failure) => error = failure,
@@ -124,24 +163,47 @@ async fn attempt(
     let mut tunnel = Tunnel::new(context, upstream, route.spec.idle_timeout.0);
     if let Some((_, slots)) = &upstream.slots {
         let slot = timeout(limit, Arc::clone(slots).acquire_owned()).await;
-        tunnel.opened.slot = Some(slot.ok().and_then(Result::ok).ok_or(TcpError::UpstreamFull)?);
+        tunnel.opened.slot = Some(
+            slot.ok()
+                .and_then(Result::ok)
+                .ok_or(TcpError::UpstreamFull)?,
+        );
     }
     let ends = ClientEndpoints {
         source: context.client,
         destination: SocketAddr::new(context.local_ip, context.port),
     };
-    let connected =
-        core.pool.connector.connect_for(Some(ends), &upstream.target, Purpose::Upgrade, limit).await;
-    let scope = OutcomeScope::Requests { route: route.id, upstream: Some(upstream.id) };
-    let outcome = if connected.is_ok() { Outcome::Served } else { Outcome::Unavailable };
-    core.outcomes.record(OutcomeKey { scope, client: context.client.ip().to_canonical() }, outcome);
+    let connected = core
+        .pool
+        .connector
+        .connect_for(Some(ends), &upstream.target, Purpose::Upgrade, limit)
+        .await;
+    let scope = OutcomeScope::Requests {
+        route: route.id,
+        upstream: Some(upstream.id),
+    };
+    let outcome = if connected.is_ok() {
+        Outcome::Served
+    } else {
+        Outcome::Unavailable
+    };
+    core.outcomes.record(
+        OutcomeKey {
+            scope,
+            client: context.client.ip().to_canonical(),
+        },
+        outcome,
+    );
     let (stream, _) = connected.inspect_err(|_| core.suspect(upstream))?;
     watch_upstream(&stream, HttpVersion::Http1);
     Ok((tunnel, stream))
 }
 
 /// The relay comes first, so that both sockets close before they stop counting.
-#[allow(clippy::manual_async_fn, reason = "the future must not store its arguments twice")]
+#[allow(
+    clippy::manual_async_fn,
+    reason = "the future must not store its arguments twice"
+)]
 fn run(mut parts: (Relay, Tunnel), accounting: Accounting) -> impl Future<Output = ()> {
     async move {
         let (relay, tunnel) = &mut parts;
@@ -152,15 +214,20 @@ fn run(mut parts: (Relay, Tunnel), accounting: Accounting) -> impl Future<Output
             reset_on_close(&relay.upstream);
         }
         ended.count();
-        accounting.finish(relay.bytes(), (ended != EndReason::Closed).then(|| ended.as_str().to_owned()));
+        accounting.finish(
+            relay.bytes(),
+            (ended != EndReason::Closed).then(|| ended.as_str().to_owned()),
+        );
     }
 }
 
 impl Accounting {
     fn finish(self, [bytes_in, bytes_out]: [u64; 2], error: Option<String>) {
-        self.route.count_bytes(self.core.number, bytes_in, bytes_out);
+        self.route
+            .count_bytes(self.core.number, bytes_in, bytes_out);
         if let Some((log, mut record)) = self.core.access_log.as_ref().zip(self.record) {
-            record.duration_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            record.duration_us =
+                u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
             (record.bytes_in, record.bytes_out, record.error) = (bytes_in, bytes_out, error);
             log.write(&record);
         }

@@ -19,15 +19,22 @@ impl UpgradeKind {
     pub(crate) fn of<B>(request: &Request<B>, allowed: &[String]) -> Option<Self> {
         let headers = request.headers();
         let mut lines = headers.get_all(header::UPGRADE).iter();
-        let protocol = lines.next().filter(|_| request.version() == Version::HTTP_11)?.to_str().ok()?;
+        let protocol = lines
+            .next()
+            .filter(|_| request.version() == Version::HTTP_11)?
+            .to_str()
+            .ok()?;
         if wants_websocket(headers) {
             return (request.method() == Method::GET).then_some(Self::WebSocket);
         }
         // A list of protocols is ignored, because it could hide a forbidden one.
         let is_single = lines.next().is_none() && !protocol.contains([',', ';', ' ', '\t']);
         let name = protocol.split('/').next().filter(|name| !name.is_empty())?;
-        let is_allowed = allowed.iter().any(|one| one == "*" || one.eq_ignore_ascii_case(protocol))
+        let is_allowed = allowed
+            .iter()
+            .any(|one| one == "*" || one.eq_ignore_ascii_case(protocol))
             && !CARRY_HTTP.iter().any(|one| one.eq_ignore_ascii_case(name));
-        (is_single && is_allowed && lists(headers, &header::CONNECTION, "upgrade")).then_some(Self::Opaque)
+        (is_single && is_allowed && lists(headers, &header::CONNECTION, "upgrade"))
+            .then_some(Self::Opaque)
     }
 }

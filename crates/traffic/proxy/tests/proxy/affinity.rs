@@ -1,7 +1,8 @@
 //! Rooms stay with their tunnels, and sticky clients stay with their upstreams.
 
 use crate::fixture::{
-    Client, SOON, TestProxy, ask, get, name, read_until, reserved_address, scripted, upstream, websocket,
+    Client, SOON, TestProxy, ask, get, name, read_until, reserved_address, scripted, upstream,
+    websocket,
 };
 use futures_util::{SinkExt, StreamExt};
 use std::collections::BTreeSet;
@@ -20,7 +21,10 @@ const ROOM: &str = "/rooms/?roomId=a";
 type Pair = [(&'static str, SocketAddr); 2];
 
 async fn pair() -> Pair {
-    [("one", upstream("one").await), ("two", upstream("two").await)]
+    [
+        ("one", upstream("one").await),
+        ("two", upstream("two").await),
+    ]
 }
 
 /// A node that alternates between the upstreams unless a client sticks.
@@ -34,7 +38,14 @@ async fn node(upstreams: &Pair, sticky: Option<Sticky>) -> TestProxy {
 }
 
 async fn next_text(socket: &mut Client) -> String {
-    timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap().into_text().unwrap().to_string()
+    timeout(SOON, socket.next())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap()
+        .into_text()
+        .unwrap()
+        .to_string()
 }
 
 /// Opens a tunnel, and returns the name of its upstream. A byte has passed the tunnel in each direction.
@@ -52,9 +63,17 @@ async fn assert_open(socket: &mut Client) {
 
 /// The first line of the response body, and the cookie that the response sets.
 async fn visit(bench: &TestProxy, path: &str, cookie: &str) -> (String, Option<String>) {
-    let response = ask(bench.own, &get(path).replace("Host:", &format!("Cookie: {cookie}\r\nHost:"))).await;
+    let response = ask(
+        bench.own,
+        &get(path).replace("Host:", &format!("Cookie: {cookie}\r\nHost:")),
+    )
+    .await;
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    let cookie = head.to_lowercase().split("set-cookie: ").nth(1).map(pair_of);
+    let cookie = head
+        .to_lowercase()
+        .split("set-cookie: ")
+        .nth(1)
+        .map(pair_of);
     (body.lines().next().unwrap().to_owned(), cookie)
 }
 
@@ -64,7 +83,10 @@ fn pair_of(set_cookie: &str) -> String {
 
 async fn assert_sticks(bench: &TestProxy, path: &str, cookie: &str, upstream: &str) {
     for _ in 0..6 {
-        assert_eq!(visit(bench, path, cookie).await, (upstream.to_owned(), None));
+        assert_eq!(
+            visit(bench, path, cookie).await,
+            (upstream.to_owned(), None)
+        );
     }
 }
 
@@ -81,7 +103,12 @@ async fn a_room_stays_at_a_late_upstream_until_its_last_client_leaves() {
     bench.book.clear();
     assert_sticks(&bench, ROOM, "", &home).await;
     for room in 0..8 {
-        assert_eq!(visit(&bench, &format!("/rooms/?roomId=new{room}"), "").await.0, other(&home));
+        assert_eq!(
+            visit(&bench, &format!("/rooms/?roomId=new{room}"), "")
+                .await
+                .0,
+            other(&home)
+        );
     }
     assert_open(&mut socket).await;
 
@@ -164,13 +191,27 @@ async fn a_path_names_a_room() {
 #[tokio::test]
 async fn requests_follow_the_room_of_the_websocket() {
     let bench = node(&pair().await, Some(Sticky::Websocket)).await;
-    assert_eq!(visit(&bench, "/web/", "").await.1, None, "a client without a WebSocket gets no cookie");
+    assert_eq!(
+        visit(&bench, "/web/", "").await.1,
+        None,
+        "a client without a WebSocket gets no cookie"
+    );
     let (mut socket, response) =
-        tokio_tungstenite::connect_async(format!("ws://{}{ROOM}", bench.own)).await.unwrap();
-    let (home, cookie) =
-        (next_text(&mut socket).await, pair_of(response.headers()["set-cookie"].to_str().unwrap()));
+        tokio_tungstenite::connect_async(format!("ws://{}{ROOM}", bench.own))
+            .await
+            .unwrap();
+    let (home, cookie) = (
+        next_text(&mut socket).await,
+        pair_of(response.headers()["set-cookie"].to_str().unwrap()),
+    );
     assert_sticks(&bench, "/web/callback", &cookie, &home).await;
-    assert_eq!(visit(&bench, "/rooms/?roomId=b&EIO=4&sid=x", &cookie).await.1, None, "a poll of another tab");
+    assert_eq!(
+        visit(&bench, "/rooms/?roomId=b&EIO=4&sid=x", &cookie)
+            .await
+            .1,
+        None,
+        "a poll of another tab"
+    );
     bench.book.move_all(&name(other(&home)));
     assert_sticks(&bench, "/web/callback", &cookie, other(&home)).await;
 }
@@ -193,7 +234,10 @@ async fn a_cookie_reaches_no_upstream_outside_the_route() {
     let mut bench = node(&pair().await, Some(Sticky::Cookie)).await;
     let (home, cookie) = visit(&bench, "/web/", "").await;
     bench.change(|spec, _| spec.routes[1].upstreams = vec![name(other(&home))]);
-    assert_eq!(visit(&bench, "/web/", &cookie.unwrap()).await.0, other(&home));
+    assert_eq!(
+        visit(&bench, "/web/", &cookie.unwrap()).await.0,
+        other(&home)
+    );
 }
 
 #[tokio::test]
@@ -208,8 +252,10 @@ async fn a_sid_is_valid_at_every_node() {
         })
     };
     let upstreams = [("one", engine("one").await), ("two", engine("two").await)];
-    let (first, second) =
-        (node(&upstreams, Some(Sticky::Sid)).await, node(&upstreams, Some(Sticky::Sid)).await);
+    let (first, second) = (
+        node(&upstreams, Some(Sticky::Sid)).await,
+        node(&upstreams, Some(Sticky::Sid)).await,
+    );
     *second.book.peer.lock() = Some(first.proxy.clone());
     let (home, _) = visit(&first, "/web/?EIO=4&transport=polling", "").await;
     for bench in [&first, &second] {
@@ -229,11 +275,27 @@ async fn a_session_stays_with_its_issuer_whatever_the_cookie_says() {
         };
         (name, scripted(respond).await)
     };
-    let bench = node(&[issuer("one").await, issuer("two").await], Some(Sticky::Websocket)).await;
+    let bench = node(
+        &[issuer("one").await, issuer("two").await],
+        Some(Sticky::Websocket),
+    )
+    .await;
     let (opened, mut cookie) = (visit(&bench, "/web/?EIO=4", "").await.0, String::new());
     for room in 0..12 {
-        cookie = visit(&bench, &format!("/rooms/?roomId={room}"), &cookie).await.1.unwrap();
-        assert_eq!(visit(&bench, &format!("/web/?EIO=4&sid={}", &opened[9..12]), &cookie).await.0, opened);
+        cookie = visit(&bench, &format!("/rooms/?roomId={room}"), &cookie)
+            .await
+            .1
+            .unwrap();
+        assert_eq!(
+            visit(
+                &bench,
+                &format!("/web/?EIO=4&sid={}", &opened[9..12]),
+                &cookie
+            )
+            .await
+            .0,
+            opened
+        );
     }
 }
 
@@ -243,8 +305,15 @@ async fn a_doubt_about_an_upstream_makes_its_tunnels_witnesses_and_closes_none()
     let bench = node(&upstreams, None).await;
     let (mut socket, upstream) = join(&bench, ROOM).await;
     let witnesses = |is_doubted| bench.proxy.doubt_upstream(&name(&upstream), is_doubted);
-    until("the tunnel sends keep-alives", || !witnesses(true).is_empty()).await;
-    assert!(upstreams.iter().any(|(name, address)| *name == upstream && *address == witnesses(true)[0].1));
+    until("the tunnel sends keep-alives", || {
+        !witnesses(true).is_empty()
+    })
+    .await;
+    assert!(
+        upstreams
+            .iter()
+            .any(|(name, address)| *name == upstream && *address == witnesses(true)[0].1)
+    );
     assert_eq!(witnesses(false), []);
     assert_open(&mut socket).await;
 }

@@ -11,12 +11,25 @@ async fn the_proxy_header_sets_the_client_address() {
     let one = upstream("one").await;
     let bench = TestProxy::with(&[("one", one)], from_here).await;
     for to in [bench.own, bench.floating] {
-        let answer = ask(to, &format!("PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n{}", get("/web/"))).await;
+        let answer = ask(
+            to,
+            &format!(
+                "PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n{}",
+                get("/web/")
+            ),
+        )
+        .await;
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-        assert!(answer.contains("x-forwarded-for: 192.0.2.7\r\n"), "{answer}");
+        assert!(
+            answer.contains("x-forwarded-for: 192.0.2.7\r\n"),
+            "{answer}"
+        );
         // The balancer's own probes keep the balancer's address.
         let answer = ask(to, &format!("PROXY UNKNOWN\r\n{}", get("/web/"))).await;
-        assert!(answer.contains("x-forwarded-for: 127.0.0.1\r\n"), "{answer}");
+        assert!(
+            answer.contains("x-forwarded-for: 127.0.0.1\r\n"),
+            "{answer}"
+        );
     }
 }
 
@@ -35,8 +48,18 @@ async fn a_proxy_header_from_another_peer_is_rejected() {
         spec.proxy.proxy_protocol_from = vec!["10.0.0.0/8".parse().unwrap()];
     })
     .await;
-    let answer =
-        ask(bench.own, &format!("PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n{}", get("/web/"))).await;
+    let answer = ask(
+        bench.own,
+        &format!(
+            "PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n{}",
+            get("/web/")
+        ),
+    )
+    .await;
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
-    assert!(ask(bench.own, &get("/web/")).await.contains("x-forwarded-for: 127.0.0.1\r\n"));
+    assert!(
+        ask(bench.own, &get("/web/"))
+            .await
+            .contains("x-forwarded-for: 127.0.0.1\r\n")
+    );
 }

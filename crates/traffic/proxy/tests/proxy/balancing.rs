@@ -23,12 +23,17 @@ async fn three() -> Vec<(&'static str, SocketAddr)> {
 /// Returns the name of the responding upstream, which is the first line of the body.
 fn responder(answer: &str) -> String {
     let body = answer.split_once("\r\n\r\n").map(|(_head, body)| body);
-    body.and_then(|body| body.lines().next()).unwrap_or_else(|| panic!("no answer: {answer}")).to_owned()
+    body.and_then(|body| body.lines().next())
+        .unwrap_or_else(|| panic!("no answer: {answer}"))
+        .to_owned()
 }
 
 /// Sends one request on a persistent connection. The response is complete once the request has been echoed.
 async fn ask_again(stream: &mut TcpStream, path: &str) -> String {
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
     let head = read_until(stream, b"\r\n\r\n").await;
     let body = read_until(stream, b"\r\n\r\n").await;
     String::from_utf8([head, body].concat()).unwrap()
@@ -50,34 +55,58 @@ async fn first_picks_the_first_healthy_upstream() {
 
 #[tokio::test]
 async fn round_robin_cycles_through_healthy_upstreams() {
-    let mut bench =
-        TestProxy::with(&three().await, |spec| spec.routes[1].balance = Balance::RoundRobin).await;
+    let mut bench = TestProxy::with(&three().await, |spec| {
+        spec.routes[1].balance = Balance::RoundRobin
+    })
+    .await;
     let mut kept = TcpStream::connect(bench.own).await.unwrap(); // one connection stays on one core, which has its own counter
     let mut places = Vec::new();
     for _ in 0..9 {
         places.push(responder(&ask_again(&mut kept, "/web/").await));
     }
-    assert_eq!(places[..3].iter().collect::<BTreeSet<_>>().len(), 3, "{places:?}");
-    assert!(places.windows(4).all(|turns| turns[0] == turns[3]), "{places:?}");
+    assert_eq!(
+        places[..3].iter().collect::<BTreeSet<_>>().len(),
+        3,
+        "{places:?}"
+    );
+    assert!(
+        places.windows(4).all(|turns| turns[0] == turns[3]),
+        "{places:?}"
+    );
 
     bench.judge("two", Verdict::Unhealthy);
     let mut places = Vec::new();
     for _ in 0..6 {
         places.push(responder(&ask_again(&mut kept, "/web/").await));
     }
-    assert!(places.windows(3).all(|turns| turns[0] == turns[2] && turns[0] != turns[1]), "{places:?}");
+    assert!(
+        places
+            .windows(3)
+            .all(|turns| turns[0] == turns[2] && turns[0] != turns[1]),
+        "{places:?}"
+    );
     assert!(!places.contains(&"two".to_owned()), "{places:?}");
 }
 
 async fn opened(bench: &TestProxy) -> (Client, UpstreamName) {
     let mut socket = websocket(bench.floating, "/web/").await;
-    let at = socket.next().await.unwrap().unwrap().into_text().unwrap().to_string();
+    let at = socket
+        .next()
+        .await
+        .unwrap()
+        .unwrap()
+        .into_text()
+        .unwrap()
+        .to_string();
     (socket, name(&at))
 }
 
 #[tokio::test]
 async fn least_conn_picks_the_least_loaded_upstream() {
-    let bench = TestProxy::with(&three().await, |spec| spec.routes[1].balance = Balance::LeastConn).await;
+    let bench = TestProxy::with(&three().await, |spec| {
+        spec.routes[1].balance = Balance::LeastConn
+    })
+    .await;
     let (mut tunnels, mut all) = (BTreeMap::new(), BTreeSet::new());
     for name in NAMES {
         let (socket, at) = opened(&bench).await;
@@ -88,7 +117,10 @@ async fn least_conn_picks_the_least_loaded_upstream() {
     for name in ["two", "three", "one", "two"] {
         let (socket, left) = tunnels.remove(name).unwrap();
         drop(socket);
-        until("the tunnel is forgotten", || !bench.proxy.connections().contains_key(&left)).await;
+        until("the tunnel is forgotten", || {
+            !bench.proxy.connections().contains_key(&left)
+        })
+        .await;
         let (socket, at) = opened(&bench).await;
         assert_eq!(at, left, "the one that has none");
         tunnels.insert(name, (socket, at));
@@ -113,16 +145,27 @@ async fn ask_from(client: IpAddr, to: SocketAddr, path: &str) -> String {
 async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
     let upstreams = three().await;
     let trusted = ["127.0.0.0/24".parse().unwrap()];
-    let bench = TestProxy::with(&upstreams, |spec| spec.proxy.trusted_proxies = trusted.to_vec()).await;
-    let texts: Vec<_> = upstreams.iter().map(|(name, address)| (*name, address.to_string())).collect();
-    let expected =
-        |client: &str| rendezvous::choose(&texts, |(_, address)| address, client.as_bytes()).unwrap().0;
+    let bench = TestProxy::with(&upstreams, |spec| {
+        spec.proxy.trusted_proxies = trusted.to_vec()
+    })
+    .await;
+    let texts: Vec<_> = upstreams
+        .iter()
+        .map(|(name, address)| (*name, address.to_string()))
+        .collect();
+    let expected = |client: &str| {
+        rendezvous::choose(&texts, |(_, address)| address, client.as_bytes())
+            .unwrap()
+            .0
+    };
     let ask_through = async |proxy: IpAddr, client: &str| {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(proxy, 0)).unwrap();
         let mut stream = socket.connect(bench.own).await.unwrap();
-        let lines = format!("X-Forwarded-For: 9.9.9.9, {client}, 127.0.0.9\r\nX-Forwarded-Proto: https");
-        let request = format!("GET /rooms/ HTTP/1.1\r\nHost: x\r\n{lines}\r\nConnection: close\r\n\r\n");
+        let lines =
+            format!("X-Forwarded-For: 9.9.9.9, {client}, 127.0.0.9\r\nX-Forwarded-Proto: https");
+        let request =
+            format!("GET /rooms/ HTTP/1.1\r\nHost: x\r\n{lines}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
@@ -134,7 +177,10 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
         let answer = ask_through(IpAddr::from([127, 0, 0, 8]), &client).await;
         assert_eq!(responder(&answer), expected(&client), "{client}");
         let lower = answer.to_lowercase();
-        assert!(lower.contains(&format!("x-forwarded-for: {client}\r\n")), "{answer}");
+        assert!(
+            lower.contains(&format!("x-forwarded-for: {client}\r\n")),
+            "{answer}"
+        );
         assert!(lower.contains("x-forwarded-proto: https\r\n"), "{answer}");
         used.insert(responder(&answer));
     }
@@ -142,20 +188,41 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
     let other_client = IpAddr::from([127, 0, 1, 8]);
     let answer = ask_through(other_client, "198.51.100.1").await;
     assert_eq!(responder(&answer), expected("127.0.1.8"));
-    assert!(answer.to_lowercase().contains("x-forwarded-for: 127.0.1.8\r\n"), "{answer}");
-    assert!(answer.to_lowercase().contains("x-forwarded-proto: http\r\n"), "{answer}");
+    assert!(
+        answer
+            .to_lowercase()
+            .contains("x-forwarded-for: 127.0.1.8\r\n"),
+        "{answer}"
+    );
+    assert!(
+        answer
+            .to_lowercase()
+            .contains("x-forwarded-proto: http\r\n"),
+        "{answer}"
+    );
 }
 
 #[tokio::test]
 async fn ip_hash_agrees_on_all_addresses_of_a_node() {
     let upstreams = three().await;
     let mut bench = TestProxy::new(&upstreams).await;
-    let texts: Vec<_> = upstreams.iter().map(|(name, address)| (*name, address.to_string())).collect();
+    let texts: Vec<_> = upstreams
+        .iter()
+        .map(|(name, address)| (*name, address.to_string()))
+        .collect();
     let expected = |client: IpAddr, without: &str| {
         let candidates = texts.iter().filter(|(name, _)| *name != without);
-        rendezvous::choose(candidates, |(_, address)| address, client.to_string().as_bytes()).unwrap().0
+        rendezvous::choose(
+            candidates,
+            |(_, address)| address,
+            client.to_string().as_bytes(),
+        )
+        .unwrap()
+        .0
     };
-    let clients: Vec<IpAddr> = (1..=24).map(|host| IpAddr::from([127, host, 7, 3 * host])).collect();
+    let clients: Vec<IpAddr> = (1..=24)
+        .map(|host| IpAddr::from([127, host, 7, 3 * host]))
+        .collect();
     let mut used = BTreeSet::new();
     for client in &clients {
         for to in [bench.own, bench.floating] {
@@ -188,7 +255,11 @@ async fn every_core_serves() {
     }
     let lookups = std::mem::take(&mut *bench.book.asked_by.lock());
     for core in ["proxy-0", "proxy-1"] {
-        assert_eq!(lookups.iter().filter(|by| *by == core).count(), 2, "{core} in {lookups:?}");
+        assert_eq!(
+            lookups.iter().filter(|by| *by == core).count(),
+            2,
+            "{core} in {lookups:?}"
+        );
     }
     // At the node's own addresses the kernel spreads connections randomly.
     for _ in 0..64 {
@@ -207,11 +278,18 @@ async fn a_tunnel_counts_for_its_core() {
     assert!(socket.next().await.unwrap().is_ok());
     for _ in 0..3 {
         ask(bench.floating, &get("/rooms/?roomId=r")).await;
-        until("the connection is forgotten", || bench.proxy.load().connections == 1).await;
+        until("the connection is forgotten", || {
+            bench.proxy.load().connections == 1
+        })
+        .await;
     }
     let lookups = bench.book.asked_by.lock().clone();
     // A tunnel's core looks up the room twice: before connecting, and after the handshake.
     assert_eq!(lookups[0], lookups[1]);
     let others = lookups[2..].iter().filter(|by| **by != lookups[0]).count();
-    assert_eq!(others, lookups.len() - 2, "the core with the tunnel has more than the other: {lookups:?}");
+    assert_eq!(
+        others,
+        lookups.len() - 2,
+        "the core with the tunnel has more than the other: {lookups:?}"
+    );
 }

@@ -21,7 +21,10 @@ fn limits(response: u64, body_idle: u64) -> impl Fn(&mut ClusterSpec) {
 }
 
 fn assert_no_failures(failures: &mut broadcast::Receiver<twinsite_model::UpstreamName>) {
-    assert!(failures.try_recv().is_err(), "the client's own doing is not the upstream's failure");
+    assert!(
+        failures.try_recv().is_err(),
+        "the client's own doing is not the upstream's failure"
+    );
 }
 
 #[tokio::test]
@@ -41,7 +44,10 @@ async fn a_response_body_is_streamed() {
     .await;
     let bench = TestProxy::new(&[("one", address)]).await;
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
-    stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .unwrap();
     read_until(&mut stream, b"5\r\nfirst\r\n").await;
     first_came.notify_one();
     read_until(&mut stream, b"4\r\nlast\r\n0\r\n\r\n").await;
@@ -67,9 +73,15 @@ async fn a_request_body_is_streamed_for_any_method() {
         .await;
         let bench = TestProxy::new(&[("one", address)]).await;
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
-        let head = format!("{method} /web/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
-        stream.write_all(format!("{head}5\r\nfirst\r\n").as_bytes()).await.unwrap();
-        timeout(SOON, first_came.notified()).await.unwrap_or_else(|_| panic!("the body of {method} is kept"));
+        let head =
+            format!("{method} /web/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
+        stream
+            .write_all(format!("{head}5\r\nfirst\r\n").as_bytes())
+            .await
+            .unwrap();
+        timeout(SOON, first_came.notified())
+            .await
+            .unwrap_or_else(|_| panic!("the body of {method} is kept"));
         stream.write_all(b"4\r\nlast\r\n0\r\n\r\n").await.unwrap();
         let answer = read_until(&mut stream, b"\r\n\r\nok").await;
         assert!(answer.starts_with(b"HTTP/1.1 200 OK\r\n"));
@@ -88,12 +100,19 @@ async fn the_response_timeout_excludes_upload_time() {
         stream.write_all(b"x").await.unwrap();
     }
     let mut answer = String::new();
-    timeout(SOON, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("xxxxxxxx"), "{answer}");
+    timeout(SOON, stream.read_to_string(&mut answer))
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(
+        answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("xxxxxxxx"),
+        "{answer}"
+    );
     assert_no_failures(&mut failures);
 
     // With a body and without one.
-    let silent = scripted(|mut stream| async move { drop(stream.read_to_end(&mut Vec::new()).await) }).await;
+    let silent =
+        scripted(|mut stream| async move { drop(stream.read_to_end(&mut Vec::new()).await) }).await;
     let bench = TestProxy::with(&[("one", silent)], limits(300, 60_000)).await;
     let mut failures = bench.proxy.upstream_failures();
     for request in [
@@ -115,7 +134,8 @@ async fn a_stalled_or_oversized_body_is_a_client_error() {
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     bench.change(|spec, _| limits(60_000, 60_000)(spec));
     let chunk = format!("258\r\n{}\r\n", "x".repeat(600));
-    let grows = "POST /web/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
+    let grows =
+        "POST /web/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
     let answer = ask(bench.own, &format!("{grows}{chunk}{chunk}0\r\n\r\n")).await;
     assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
     assert_no_failures(&mut failures);
@@ -125,13 +145,19 @@ async fn a_stalled_or_oversized_body_is_a_client_error() {
 async fn a_stalled_response_is_aborted() {
     let address = scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await.unwrap();
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf")
+            .await
+            .unwrap();
         drop(stream.read_to_end(&mut Vec::new()).await);
     })
     .await;
     let bench = TestProxy::with(&[("one", address)], limits(60_000, 300)).await;
     let answer = ask(bench.own, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await;
-    assert!(answer.ends_with("\r\n\r\nhalf") || answer.starts_with("ERROR"), "{answer}");
+    assert!(
+        answer.ends_with("\r\n\r\nhalf") || answer.starts_with("ERROR"),
+        "{answer}"
+    );
 }
 
 /// Starts an upstream with an endless response. It notifies `broken_off` when its connection is closed.
@@ -152,26 +178,46 @@ async fn endless(broken_off: Arc<Notify>) -> SocketAddr {
 #[tokio::test]
 async fn a_stalled_client_and_its_upstream_are_disconnected() {
     let broken_off = Arc::new(Notify::new());
-    let bench =
-        TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], limits(60_000, 2_000)).await;
+    let bench = TestProxy::with(
+        &[("one", endless(Arc::clone(&broken_off)).await)],
+        limits(60_000, 2_000),
+    )
+    .await;
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();
-    stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .unwrap();
     read_until(&mut stream, b"\r\n\r\nxxxx").await;
-    timeout(SOON, broken_off.notified()).await.expect("the upstream writes to a closed connection");
-    until("the connection is forgotten", || bench.proxy.in_flight(&public()).connections == 0).await;
+    timeout(SOON, broken_off.notified())
+        .await
+        .expect("the upstream writes to a closed connection");
+    until("the connection is forgotten", || {
+        bench.proxy.in_flight(&public()).connections == 0
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_slow_reader_stays_connected() {
     let broken_off = Arc::new(Notify::new());
-    let bench =
-        TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], limits(60_000, 3_000)).await;
+    let bench = TestProxy::with(
+        &[("one", endless(Arc::clone(&broken_off)).await)],
+        limits(60_000, 3_000),
+    )
+    .await;
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();
-    stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .unwrap();
     let mut taken = vec![0; 4 * 1024 * 1024];
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        timeout(SOON, stream.read_exact(&mut taken)).await.unwrap().unwrap();
+        timeout(SOON, stream.read_exact(&mut taken))
+            .await
+            .unwrap()
+            .unwrap();
     }
     assert_eq!(bench.proxy.in_flight(&public()).connections, 1);
 }
@@ -184,7 +230,10 @@ async fn an_upload_continues_after_an_early_response() {
         let kept = Arc::clone(&kept);
         async move {
             read_until(&mut stream, b"\r\n\r\n").await;
-            stream.write_all(b"HTTP/1.1 202 Accepted\r\nContent-Length: 2\r\n\r\nok").await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 202 Accepted\r\nContent-Length: 2\r\n\r\nok")
+                .await
+                .unwrap();
             let rest = read_until(&mut stream, b"the end").await;
             kept.lock().extend(rest);
         }
@@ -192,21 +241,41 @@ async fn an_upload_continues_after_an_early_response() {
     .await;
     let bench = TestProxy::new(&[("early", early)]).await;
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
-    stream.write_all(b"POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 21\r\n\r\nbegun").await.unwrap();
+    stream
+        .write_all(b"POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 21\r\n\r\nbegun")
+        .await
+        .unwrap();
     let answer = read_until(&mut stream, b"\r\n\r\nok").await;
-    assert!(answer.starts_with(b"HTTP/1.1 202 "), "{}", String::from_utf8_lossy(&answer));
+    assert!(
+        answer.starts_with(b"HTTP/1.1 202 "),
+        "{}",
+        String::from_utf8_lossy(&answer)
+    );
     stream.write_all(b" and not the end").await.unwrap();
-    until("the rest arrives", || *read.lock() == b"begun and not the end").await;
+    until("the rest arrives", || {
+        *read.lock() == b"begun and not the end"
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_head_response_keeps_its_content_length() {
     let address = scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
-        stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 12345\r\n\r\n").await.unwrap();
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 12345\r\n\r\n")
+            .await
+            .unwrap();
     })
     .await;
     let bench = TestProxy::new(&[("told", address)]).await;
-    let answer = ask(bench.own, "HEAD /web/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
-    assert!(answer.contains("content-length: 12345\r\n") && answer.ends_with("\r\n\r\n"), "{answer}");
+    let answer = ask(
+        bench.own,
+        "HEAD /web/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
+    )
+    .await;
+    assert!(
+        answer.contains("content-length: 12345\r\n") && answer.ends_with("\r\n\r\n"),
+        "{answer}"
+    );
 }

@@ -18,20 +18,32 @@ use twinsite_model::Verdict;
 use twinsite_proxy::{CloseMode, LeaseCheck};
 use twinsite_test_support::until;
 
-const UPGRADE: &[u8] = b"GET /web/ HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n";
+const UPGRADE: &[u8] =
+    b"GET /web/ HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n";
 const SWITCHING: &[u8] =
     b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n";
 const GOING_AWAY: &[u8] = &[0x88, 0x02, 0x03, 0xe9];
 
 async fn assert_open(socket: &mut Client) {
     socket.send(Message::text("still there?")).await.unwrap();
-    let answer = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
+    let answer = timeout(SOON, socket.next())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
     assert!(answer.is_text(), "{answer:?}");
 }
 
 async fn assert_close_frame(socket: &mut Client, status: u16) {
-    let close = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
-    assert!(matches!(&close, Message::Close(Some(frame)) if u16::from(frame.code) == status), "{close:?}");
+    let close = timeout(SOON, socket.next())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
+    assert!(
+        matches!(&close, Message::Close(Some(frame)) if u16::from(frame.code) == status),
+        "{close:?}"
+    );
 }
 
 #[tokio::test]
@@ -62,7 +74,17 @@ async fn an_upstream_is_given_up_once_its_route_has_another() {
     bench.judge("one", Verdict::Unhealthy);
     bench.judge("two", Verdict::Unhealthy);
     let mut socket = websocket(bench.own, "/web/").await;
-    assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "one");
+    assert_eq!(
+        socket
+            .next()
+            .await
+            .unwrap()
+            .unwrap()
+            .into_text()
+            .unwrap()
+            .as_str(),
+        "one"
+    );
     assert_open(&mut socket).await;
     bench.judge("two", Verdict::Healthy);
     assert_close_frame(&mut socket, 1001).await;
@@ -111,18 +133,32 @@ async fn a_kept_connection_answers_one_more_request_or_closes_later() {
         }
         assert!(bench.proxy.keep_floating(&public()));
         bench.proxy.close_kept_idle(Duration::from_hours(1));
-        assert!(timeout(Duration::from_millis(100), idle.read_u8()).await.is_err(), "it stays open");
+        assert!(
+            timeout(Duration::from_millis(100), idle.read_u8())
+                .await
+                .is_err(),
+            "it stays open"
+        );
 
         active.write_all(REQUEST).await.unwrap();
         let mut response = String::new();
-        timeout(SOON, active.read_to_string(&mut response)).await.unwrap().unwrap();
-        assert!(response.to_lowercase().contains("connection: close"), "{response}");
+        timeout(SOON, active.read_to_string(&mut response))
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(
+            response.to_lowercase().contains("connection: close"),
+            "{response}"
+        );
         if is_reload {
             bench.proxy.retire().await;
         } else {
             bench.proxy.close_kept_idle(Duration::ZERO);
         }
-        assert_eq!(timeout(SOON, idle.read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert_eq!(
+            timeout(SOON, idle.read(&mut [0])).await.unwrap().unwrap(),
+            0
+        );
     }
 }
 
@@ -135,19 +171,28 @@ async fn a_response_that_spans_a_reload_is_the_last_on_its_connection() {
         let finished = Arc::clone(&finished);
         async move {
             read_until(&mut stream, b"\r\n\r\n").await;
-            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nfirst").await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nfirst")
+                .await
+                .unwrap();
             finished.notified().await;
             stream.write_all(b"last").await.unwrap();
         }
     });
     let bench = TestProxy::new(&[("one", slow.await)]).await;
     let mut client = TcpStream::connect(bench.own).await.unwrap();
-    client.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    client
+        .write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .unwrap();
     read_until(&mut client, b"first").await;
     bench.proxy.retire().await;
     finish.notify_one();
     let mut rest = String::new();
-    timeout(SOON, client.read_to_string(&mut rest)).await.unwrap().unwrap();
+    timeout(SOON, client.read_to_string(&mut rest))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(rest, "last");
 }
 
@@ -158,24 +203,38 @@ async fn the_data_of_a_former_process_shows_that_a_late_upstream_lives() {
     bench.judge_late("one");
     assert!(!bench.proxy.adopt_activity(&name("one"), Duration::ZERO));
     bench.judge("one", Verdict::Unhealthy);
-    assert!(bench.proxy.adopt_activity(&name("one"), Duration::ZERO), "its host is gone");
+    assert!(
+        bench.proxy.adopt_activity(&name("one"), Duration::ZERO),
+        "its host is gone"
+    );
 }
 
 #[tokio::test]
 async fn a_client_in_a_container_of_the_host_is_not_kept() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let inner = vec!["127.0.0.3/32".parse().unwrap()];
-    bench.proxy.set_networks(twinsite_proxy::OwnNetworks { inner, ..Default::default() });
+    bench.proxy.set_networks(twinsite_proxy::OwnNetworks {
+        inner,
+        ..Default::default()
+    });
     let mut clients = Vec::new();
     for host in [2, 3] {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, host], 0).into()).unwrap();
         let mut client = socket.connect(bench.floating).await.unwrap();
-        client.write_all(b"HEAD /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        client
+            .write_all(b"HEAD /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+            .await
+            .unwrap();
         read_until(&mut client, b"\r\n\r\n").await;
         clients.push(client);
     }
-    let kept: Vec<_> = bench.proxy.unbound_sockets(&public()).iter().map(|it| it.client).collect();
+    let kept: Vec<_> = bench
+        .proxy
+        .unbound_sockets(&public())
+        .iter()
+        .map(|it| it.client)
+        .collect();
     assert_eq!(kept, [clients[0].local_addr().unwrap()]);
 }
 
@@ -183,12 +242,19 @@ async fn a_client_in_a_container_of_the_host_is_not_kept() {
 async fn a_drain_applies_to_an_address_without_connections() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     bench.proxy.drain_floating(&public());
-    let answer = ask(bench.floating, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.to_lowercase();
-    assert!(answer.starts_with("http/1.1 200 ") && answer.contains("connection: close"), "{answer}");
+    let answer = ask(bench.floating, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .to_lowercase();
+    assert!(
+        answer.starts_with("http/1.1 200 ") && answer.contains("connection: close"),
+        "{answer}"
+    );
     // A tunnel that opens during the drain stays until the close, and the drain does not wait for it.
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
-    timeout(SOON, bench.proxy.drained(&public(), false)).await.unwrap();
+    timeout(SOON, bench.proxy.drained(&public(), false))
+        .await
+        .unwrap();
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_millis(50)).await; // longer than the drain
         socket.send(Message::text("still here")).await.unwrap();
@@ -203,8 +269,12 @@ async fn a_drain_applies_to_an_address_without_connections() {
     bench.proxy.undrain_floating(&public());
     let mut kept = TcpStream::connect(bench.floating).await.unwrap();
     for _ in 0..2 {
-        kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
-        let head = String::from_utf8(read_until(&mut kept, b"\r\n\r\n").await).unwrap().to_lowercase();
+        kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+            .await
+            .unwrap();
+        let head = String::from_utf8(read_until(&mut kept, b"\r\n\r\n").await)
+            .unwrap()
+            .to_lowercase();
         assert!(!head.contains("connection: close"), "{head}");
         read_until(&mut kept, b"\r\n\r\n").await;
     }
@@ -227,7 +297,10 @@ async fn unfinished() -> SocketAddr {
     scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
         stream.write_all(SWITCHING).await.unwrap();
-        stream.write_all(&[0x82, 126, 0xff, 0xff, b'x']).await.unwrap();
+        stream
+            .write_all(&[0x82, 126, 0xff, 0xff, b'x'])
+            .await
+            .unwrap();
         drop(stream.read_to_end(&mut Vec::new()).await);
     })
     .await
@@ -251,7 +324,9 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
         let mut clients = Vec::new();
         for _ in 0..6 {
             let mut idle = TcpStream::connect(bench.floating).await.unwrap();
-            idle.write_all(b"GET /rooms/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+            idle.write_all(b"GET /rooms/ HTTP/1.1\r\nHost: x\r\n\r\n")
+                .await
+                .unwrap();
             read_until(&mut idle, b"\r\n\r\n").await;
             read_until(&mut idle, b"\r\n\r\n").await;
             let mut tunnel = TcpStream::connect(bench.floating).await.unwrap();
@@ -261,12 +336,23 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
             begun.write_all(b"GET /rooms/ HTTP/1.1\r\n").await.unwrap();
             clients.extend([idle, tunnel, begun]);
         }
-        until("all have come in", || bench.proxy.in_flight(&public()).connections == 18).await;
+        until("all have come in", || {
+            bench.proxy.in_flight(&public()).connections == 18
+        })
+        .await;
         assert_eq!(bench.proxy.in_flight(&public()).tunnels, 6);
         let ip = public();
-        timeout(SOON, bench.proxy.close_floating(&ip, closing, close_timeout)).await.unwrap();
+        timeout(
+            SOON,
+            bench.proxy.close_floating(&ip, closing, close_timeout),
+        )
+        .await
+        .unwrap();
         assert_eq!(bench.proxy.in_flight(&public()).connections, 0);
-        let open = clients.into_iter().filter_map(|client| (!is_closed(client)).then_some(())).count();
+        let open = clients
+            .into_iter()
+            .filter_map(|client| (!is_closed(client)).then_some(()))
+            .count();
         assert_eq!(open, 0, "of 18 after {closing:?} within {close_timeout:?}");
     }
 }
@@ -276,15 +362,28 @@ async fn a_connection_accepted_just_before_closing_is_closed() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for round in 0..50 {
-        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (accepted, peer) = listener.accept().unwrap();
         accepted.set_nonblocking(true).unwrap();
         let authority = Arc::clone(&bench.authority) as Arc<dyn LeaseCheck>;
-        bench.proxy.accept_floating(accepted, peer, listener.local_addr().unwrap(), &authority);
-        let closing = if round % 2 == 0 { CloseMode::Planned } else { CloseMode::Involuntary };
-        timeout(SOON, bench.proxy.close_floating(&public(), closing, Duration::from_millis(200)))
-            .await
-            .unwrap();
+        bench
+            .proxy
+            .accept_floating(accepted, peer, listener.local_addr().unwrap(), &authority);
+        let closing = if round % 2 == 0 {
+            CloseMode::Planned
+        } else {
+            CloseMode::Involuntary
+        };
+        timeout(
+            SOON,
+            bench
+                .proxy
+                .close_floating(&public(), closing, Duration::from_millis(200)),
+        )
+        .await
+        .unwrap();
         assert!(is_closed(client), "in round {round}");
     }
 }
@@ -295,30 +394,54 @@ async fn a_connection_is_tracked_until_its_client_is_notified() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let noted = || {
         let changed = bench.proxy.changed_connections();
-        assert!(changed.iter().all(|one| one.ip == public() && one.token == bench.authority.token()));
-        changed.into_iter().flat_map(|one| one.connections).collect::<Vec<_>>()
+        assert!(
+            changed
+                .iter()
+                .all(|one| one.ip == public() && one.token == bench.authority.token())
+        );
+        changed
+            .into_iter()
+            .flat_map(|one| one.connections)
+            .collect::<Vec<_>>()
     };
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
     let kept = noted();
-    let [((client, port), true)] = kept[..] else { panic!("{kept:?}") };
-    assert_eq!((client.ip(), port), (bench.floating.ip(), bench.floating.port()));
+    let [((client, port), true)] = kept[..] else {
+        panic!("{kept:?}")
+    };
+    assert_eq!(
+        (client.ip(), port),
+        (bench.floating.ip(), bench.floating.port())
+    );
     assert_eq!(bench.proxy.served(), [(public(), bench.authority.token())]);
 
     ask(bench.floating, &get("/web/")).await;
-    until("the short one has ended", || bench.proxy.in_flight(&public()).connections == 1).await;
+    until("the short one has ended", || {
+        bench.proxy.in_flight(&public()).connections == 1
+    })
+    .await;
     let short = noted();
-    assert!(short.is_empty(), "it began and ended between two looks: {short:?}");
+    assert!(
+        short.is_empty(),
+        "it began and ended between two looks: {short:?}"
+    );
 
     drop(socket);
-    until("the client has gone", || bench.proxy.in_flight(&public()).connections == 0).await;
+    until("the client has gone", || {
+        bench.proxy.in_flight(&public()).connections == 0
+    })
+    .await;
     assert_eq!(noted(), [((client, port), false)]);
 
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
     assert_eq!(noted().len(), 1);
     bench.authority.holds.store(false, Ordering::Relaxed);
-    bench.proxy.close_floating(&public(), CloseMode::Involuntary, Duration::ZERO).await;
+    bench
+        .proxy
+        .close_floating(&public(), CloseMode::Involuntary, Duration::ZERO)
+        .await;
     assert_eq!(noted(), [], "this client was not informed");
 }
 
@@ -350,7 +473,9 @@ async fn clients_connecting_during_shutdown_are_served_or_refused() {
     for round in 0..30 {
         let bench = TestProxy::new(&[("one", one)]).await;
         let own = bench.own;
-        let crowds: Vec<_> = (0..3).map(|_| std::thread::spawn(move || ask_until_refused(own))).collect();
+        let crowds: Vec<_> = (0..3)
+            .map(|_| std::thread::spawn(move || ask_until_refused(own)))
+            .collect();
         tokio::time::sleep(Duration::from_millis(5)).await;
         bench.proxy.shutdown(SOON).await;
         for crowd in crowds {
@@ -364,7 +489,9 @@ async fn clients_connecting_during_shutdown_are_served_or_refused() {
 /// Sends requests, each on a new connection, until a connection is refused.
 fn ask_until_refused(address: SocketAddr) -> std::io::Result<()> {
     loop {
-        let Ok(mut client) = std::net::TcpStream::connect(address) else { return Ok(()) };
+        let Ok(mut client) = std::net::TcpStream::connect(address) else {
+            return Ok(());
+        };
         client.set_read_timeout(Some(SOON))?;
         client.write_all(get("/web/").as_bytes())?;
         let mut answer = [0; 12];

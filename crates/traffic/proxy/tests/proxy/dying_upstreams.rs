@@ -27,8 +27,10 @@ pub(crate) async fn proxy_for(response: impl Into<Bytes>) -> TestProxy {
             drop(stream.write_all(&response).await);
         }
     });
-    TestProxy::with(&[("one", upstream.await)], |spec| spec.routes[1].compress = vec![Compression::Gzip])
-        .await
+    TestProxy::with(&[("one", upstream.await)], |spec| {
+        spec.routes[1].compress = vec![Compression::Gzip]
+    })
+    .await
 }
 
 /// Returns the decoded data of a body that must end with an error.
@@ -47,7 +49,9 @@ async fn data_before_error(response: Response<Incoming>) -> Vec<u8> {
         return data;
     }
     let mut plain = Vec::new();
-    flate2::read::GzDecoder::new(&data[..]).read_to_end(&mut plain).unwrap_err();
+    flate2::read::GzDecoder::new(&data[..])
+        .read_to_end(&mut plain)
+        .unwrap_err();
     plain
 }
 
@@ -70,21 +74,38 @@ async fn the_last_bytes_arrive_in_every_framing_and_version() {
         } else {
             format!("Content-Length: {}\r\n\r\n{sent}", size + 1)
         };
-        let mut bench = proxy_for(format!("HTTP/1.1 500 Oops\r\nContent-Type: {kind}\r\n{rest}")).await;
+        let mut bench = proxy_for(format!(
+            "HTTP/1.1 500 Oops\r\nContent-Type: {kind}\r\n{rest}"
+        ))
+        .await;
         let mut http2 = client(&mut bench, &certificate).await;
         for _ in 0..5 {
             let io = TokioIo::new(TcpStream::connect(bench.own).await.unwrap());
             let (mut http1, connection) = hyper::client::conn::http1::handshake(io).await.unwrap();
             tokio::spawn(connection);
             let mut second = request(Method::GET, "/web/", "");
-            second.headers_mut().insert("accept-encoding", "gzip".parse().unwrap());
-            let first = http::Request::get("/web/").header("host", HOST).header("accept-encoding", "gzip");
-            let first = http1.send_request(first.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
+            second
+                .headers_mut()
+                .insert("accept-encoding", "gzip".parse().unwrap());
+            let first = http::Request::get("/web/")
+                .header("host", HOST)
+                .header("accept-encoding", "gzip");
+            let first = http1
+                .send_request(first.body(Empty::<Bytes>::new()).unwrap())
+                .await
+                .unwrap();
             for response in [first, http2.send_request(second).await.unwrap()] {
                 let version = response.version();
-                assert_eq!(response.headers().contains_key("content-encoding"), kind == "text/plain");
+                assert_eq!(
+                    response.headers().contains_key("content-encoding"),
+                    kind == "text/plain"
+                );
                 let data = data_before_error(response).await;
-                assert!(data == sent.as_bytes(), "{version:?}, {kind}: {} of {size} bytes", data.len());
+                assert!(
+                    data == sent.as_bytes(),
+                    "{version:?}, {kind}: {} of {size} bytes",
+                    data.len()
+                );
             }
         }
     }
@@ -95,29 +116,51 @@ async fn curl_sees_the_status_100_of_100_times() {
     let certificate = Certificate::new("meet", HOST);
     let mut bench = proxy_for(CRASH).await;
     bench.enable_tls(&[&certificate]).await;
-    let (plain, tls) = (format!("http://{}", bench.own), format!("https://{}", bench.floating));
+    let (plain, tls) = (
+        format!("http://{}", bench.own),
+        format!("https://{}", bench.floating),
+    );
     // curl's exit codes: 18 is a partial transfer, and 92 a stream reset.
-    for (base, version, codes) in
-        [(&plain, "1.1", ["18", "18"]), (&tls, "1.1", ["18", "56"]), (&tls, "2", ["92", "18"])]
-    {
+    for (base, version, codes) in [
+        (&plain, "1.1", ["18", "18"]),
+        (&tls, "1.1", ["18", "56"]),
+        (&tls, "2", ["92", "18"]),
+    ] {
         let Some(mut curl) = curl() else { return };
         curl.args([
             &format!("--http{version}"),
             "--write-out",
             " %{http_code} %{http_version} %{exitcode}\n",
         ]);
-        let output = curl.arg(format!("{base}/web/[1-100]")).output().await.unwrap();
+        let output = curl
+            .arg(format!("{base}/web/[1-100]"))
+            .output()
+            .await
+            .unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         let wanted = codes.map(|code| format!("stack trace 500 {version} {code}"));
-        assert_eq!(text.lines().filter(|line| wanted.iter().any(|one| one == line)).count(), 100, "{text}");
+        assert_eq!(
+            text.lines()
+                .filter(|line| wanted.iter().any(|one| one == line))
+                .count(),
+            100,
+            "{text}"
+        );
     }
 }
 
 #[tokio::test]
 async fn the_access_log_reports_an_incomplete_response() {
     let bench = proxy_for(CRASH).await;
-    assert!(crate::fixture::ask(bench.own, &get("/web/")).await.ends_with("\r\n\r\nstack trace"));
+    assert!(
+        crate::fixture::ask(bench.own, &get("/web/"))
+            .await
+            .ends_with("\r\n\r\nstack trace")
+    );
     let line = &bench.access_log(1).await[0];
-    assert_eq!((&line["status"], &line["bytes_out"]), (&500.into(), &11.into()));
+    assert_eq!(
+        (&line["status"], &line["bytes_out"]),
+        (&500.into(), &11.into())
+    );
     assert_eq!(line["error"], "the response was cut off before its end");
 }

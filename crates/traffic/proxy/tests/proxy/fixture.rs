@@ -15,10 +15,12 @@ use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{self, ClusterSpec};
 use twinsite_model::state::VerdictRecord;
 use twinsite_model::{
-    ClusterName, FloatingIpName, Incarnation, NodeId, NodeName, RoomKey, State, Token, UpstreamName, Verdict,
-    WallTime,
+    ClusterName, FloatingIpName, Incarnation, NodeId, NodeName, RoomKey, State, Token,
+    UpstreamName, Verdict, WallTime,
 };
-use twinsite_proxy::{LeaseCheck, Proxy, ProxyOptions, Reachability, RoomDirectory, RoomPlacementError};
+use twinsite_proxy::{
+    LeaseCheck, Proxy, ProxyOptions, Reachability, RoomDirectory, RoomPlacementError,
+};
 use twinsite_test_support::until;
 
 /// A timeout that no passing test reaches.
@@ -46,7 +48,10 @@ impl RoomDirectory for FakeRoomStore {
         self.rooms.lock().get(&room).cloned()
     }
 
-    fn find_at_peers(&self, key: RoomKey) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>> {
+    fn find_at_peers(
+        &self,
+        key: RoomKey,
+    ) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>> {
         Box::pin(async move { self.peer.lock().as_ref()?.upstream_in_use(key) })
     }
 
@@ -79,7 +84,10 @@ impl FakeRoomStore {
 
     /// Moves every room to this upstream.
     pub(crate) fn move_all(&self, to: &UpstreamName) {
-        self.rooms.lock().values_mut().for_each(|place| place.clone_from(to));
+        self.rooms
+            .lock()
+            .values_mut()
+            .for_each(|place| place.clone_from(to));
     }
 }
 
@@ -143,7 +151,10 @@ pub(crate) async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &[u8]
 pub(crate) async fn serve(name: &'static str, mut stream: TcpStream) {
     let mut peeked = [0; 4_096];
     let count = stream.peek(&mut peeked).await.unwrap_or(0);
-    if String::from_utf8_lossy(&peeked[..count]).to_lowercase().contains("upgrade: websocket") {
+    if String::from_utf8_lossy(&peeked[..count])
+        .to_lowercase()
+        .contains("upgrade: websocket")
+    {
         let mut socket = tokio_tungstenite::accept_async(stream).await.unwrap();
         socket.send(Message::text(name)).await.unwrap();
         while let Some(Ok(message)) = socket.next().await {
@@ -162,19 +173,29 @@ pub(crate) async fn serve(name: &'static str, mut stream: TcpStream) {
             }
         }
         let text = String::from_utf8_lossy(&head).into_owned();
-        let length =
-            text.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+        let length = text.lines().find_map(|line| {
+            line.to_lowercase()
+                .strip_prefix("content-length: ")?
+                .parse()
+                .ok()
+        });
         let mut body = vec![0; length.unwrap_or(0)];
         stream.read_exact(&mut body).await.unwrap();
         let answer = format!("{name}\n{text}{}", String::from_utf8_lossy(&body));
-        let head =
-            format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nx-twinsite-token: 9.9\r\n\r\n", answer.len());
-        stream.write_all(format!("{head}{answer}").as_bytes()).await.unwrap();
+        let head = format!(
+            "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nx-twinsite-token: 9.9\r\n\r\n",
+            answer.len()
+        );
+        stream
+            .write_all(format!("{head}{answer}").as_bytes())
+            .await
+            .unwrap();
     }
 }
 
 /// A WebSocket client.
-pub(crate) type Client = tokio_tungstenite::WebSocketStream<tokio_tungstenite::MaybeTlsStream<TcpStream>>;
+pub(crate) type Client =
+    tokio_tungstenite::WebSocketStream<tokio_tungstenite::MaybeTlsStream<TcpStream>>;
 
 /// A proxy with a node's own address, and a floating one that the test holds.
 pub(crate) struct TestProxy {
@@ -208,17 +229,26 @@ impl TestProxy {
         let proxy = Proxy::start(options, Arc::clone(&book) as Arc<dyn RoomDirectory>).unwrap();
         let mut spec = spec::from_toml(&toml(upstreams)).unwrap();
         change(&mut spec);
-        let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let mut state = State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        };
         for (upstream, _) in upstreams {
-            let record =
-                VerdictRecord { health: Verdict::Healthy, since: WallTime::default(), evidence: Vec::new() };
+            let record = VerdictRecord {
+                health: Verdict::Healthy,
+                since: WallTime::default(),
+                evidence: Vec::new(),
+            };
             state.verdicts.insert(name(upstream), record);
         }
         proxy.publish(&state);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         twinsite_proxy::configure_listener(&listener).unwrap();
         let floating = listener.local_addr().unwrap();
-        let authority = Arc::new(FakeLease { ip: public(), holds: AtomicBool::new(true) });
+        let authority = Arc::new(FakeLease {
+            ip: public(),
+            holds: AtomicBool::new(true),
+        });
         let (acceptor, held) = (proxy.clone(), Arc::clone(&authority) as Arc<dyn LeaseCheck>);
         tokio::spawn(async move {
             loop {
@@ -226,14 +256,28 @@ impl TestProxy {
                 acceptor.accept_floating(stream.into_std().unwrap(), client, floating, &held);
             }
         });
-        Self { proxy, own: free, floating, authority, book, state, log }
+        Self {
+            proxy,
+            own: free,
+            floating,
+            authority,
+            book,
+            state,
+            log,
+        }
     }
 
     /// Waits for this many lines in the access log, and returns them.
     pub(crate) async fn access_log(&self, count: usize) -> Vec<serde_json::Value> {
         let text = || std::fs::read_to_string(self.log.path()).unwrap();
-        until("lines in the access log", || text().matches('\n').count() == count).await;
-        text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        until("lines in the access log", || {
+            text().matches('\n').count() == count
+        })
+        .await;
+        text()
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
     }
 
     /// Modifies the specification or the replicated state, and publishes a new table.
@@ -248,7 +292,10 @@ impl TestProxy {
     pub(crate) fn judge(&mut self, upstream: &str, health: Verdict) {
         self.set_verdict(upstream, health);
         self.proxy.review_upstreams(std::iter::empty(), |_| {
-            Some(Reachability { gone: true, silence: Duration::ZERO })
+            Some(Reachability {
+                gone: true,
+                silence: Duration::ZERO,
+            })
         });
     }
 
@@ -256,7 +303,10 @@ impl TestProxy {
     pub(crate) fn judge_late(&mut self, upstream: &str) {
         self.set_verdict(upstream, Verdict::Unhealthy);
         self.proxy.review_upstreams(std::iter::empty(), |_| {
-            Some(Reachability { gone: false, silence: Duration::from_hours(1) })
+            Some(Reachability {
+                gone: false,
+                silence: Duration::from_hours(1),
+            })
         });
     }
 
@@ -368,7 +418,10 @@ pub(crate) async fn ask(to: SocketAddr, request: &str) -> String {
         stream.read_to_end(&mut answer).await?;
         std::io::Result::Ok(String::from_utf8_lossy(&answer).into_owned())
     };
-    tokio::time::timeout(SOON, exchange).await.unwrap().unwrap_or_else(|error| format!("ERROR {error}"))
+    tokio::time::timeout(SOON, exchange)
+        .await
+        .unwrap()
+        .unwrap_or_else(|error| format!("ERROR {error}"))
 }
 
 pub(crate) fn get(path: &str) -> String {
@@ -377,5 +430,9 @@ pub(crate) fn get(path: &str) -> String {
 
 pub(crate) async fn websocket(to: SocketAddr, path: &str) -> Client {
     let url = format!("ws://{to}{path}");
-    tokio::time::timeout(SOON, tokio_tungstenite::connect_async(url)).await.unwrap().unwrap().0
+    tokio::time::timeout(SOON, tokio_tungstenite::connect_async(url))
+        .await
+        .unwrap()
+        .unwrap()
+        .0
 }

@@ -1,5 +1,9 @@
 //! Black-box tests of the proxy with real sockets and tunnels, against well-behaved and faulty upstreams.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod affinity;
 mod balancers;

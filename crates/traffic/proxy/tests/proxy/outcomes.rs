@@ -33,12 +33,16 @@ async fn hung_http2() -> SocketAddr {
 
 #[tokio::test]
 async fn a_hung_upstream_is_ejected_when_the_latency_limit_passes() {
-    for (protocol, hung) in
-        [(UpstreamProtocol::Http, hung().await), (UpstreamProtocol::H2c, hung_http2().await)]
-    {
+    for (protocol, hung) in [
+        (UpstreamProtocol::Http, hung().await),
+        (UpstreamProtocol::H2c, hung_http2().await),
+    ] {
         let upstreams = [("hung", hung), ("well", upstream("well").await)];
-        let mut proxy =
-            with_routes(&upstreams, "{ name = 'a', balance = 'first', eject_latency = '50ms' }").await;
+        let mut proxy = with_routes(
+            &upstreams,
+            "{ name = 'a', balance = 'first', eject_latency = '50ms' }",
+        )
+        .await;
         proxy.change(|spec, _| {
             (spec.health.eject_after, spec.health.eject_for.0) = (2, SOON);
             spec.upstreams[0].protocol = protocol;
@@ -49,7 +53,10 @@ async fn a_hung_upstream_is_ejected_when_the_latency_limit_passes() {
             client.write_all(get("/").as_bytes()).await.unwrap();
             waiting.push(client);
         }
-        until("the ejection", || proxy.proxy.ejected() == [name("hung")].into()).await;
+        until("the ejection", || {
+            proxy.proxy.ejected() == [name("hung")].into()
+        })
+        .await;
         assert!(ask(proxy.own, &get("/")).await.contains("well"));
     }
 }
@@ -60,7 +67,10 @@ async fn a_slow_upload_ejects_no_upstream() {
     let mut proxy = with_routes(&upstreams, "{ name = 'a', eject_latency = '3s' }").await;
     proxy.change(|spec, _| spec.health.eject_after = 1);
     let mut client = TcpStream::connect(proxy.own).await.unwrap();
-    client.write_all(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na").await.unwrap();
+    client
+        .write_all(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na")
+        .await
+        .unwrap();
     sleep(Duration::from_millis(3_200)).await;
     client.write_all(b"b").await.unwrap();
     read_until(&mut client, b"200 OK").await;
@@ -79,12 +89,21 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
     let broken = scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
         drop(
-            stream.write_all(b"HTTP/1.1 500 Broken\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await,
+            stream
+                .write_all(b"HTTP/1.1 500 Broken\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+                .await,
         );
     });
     let hung = scripted(|mut stream| async move {
-        if read_until(&mut stream, b"\r\n\r\n").await.starts_with(b"GET /chat?before") {
-            drop(stream.write_all(b"HTTP/1.1 204 Done\r\nconnection: close\r\n\r\n").await);
+        if read_until(&mut stream, b"\r\n\r\n")
+            .await
+            .starts_with(b"GET /chat?before")
+        {
+            drop(
+                stream
+                    .write_all(b"HTTP/1.1 204 Done\r\nconnection: close\r\n\r\n")
+                    .await,
+            );
         }
         drop(stream.read_to_end(&mut Vec::new()).await);
     });
@@ -94,17 +113,38 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
                   { name = 'closed', path = '/closed', respond.status = 503 }";
     let certificate = Certificate::new("meet", HOST);
     let mut hello = Vec::new();
-    let mut session = ClientConnection::new(certificate.trusted(&[]), HOST.try_into().unwrap()).unwrap();
+    let mut session =
+        ClientConnection::new(certificate.trusted(&[]), HOST.try_into().unwrap()).unwrap();
     session.write_tls(&mut hello).unwrap();
     let request = |path| get(path).into_bytes();
     // The bytes that a client sends, whether to the TLS port, whether it is a node, and the fault.
     let cases = [
-        (request("/shop"), false, false, Some("route shop get 5xx responses from upstream broken")),
-        (request("/chat"), false, false, Some("route chat get no response from upstream hung")),
-        (hello, true, false, Some("TLS handshakes with clients stall")),
+        (
+            request("/shop"),
+            false,
+            false,
+            Some("route shop get 5xx responses from upstream broken"),
+        ),
+        (
+            request("/chat"),
+            false,
+            false,
+            Some("route chat get no response from upstream hung"),
+        ),
+        (
+            hello,
+            true,
+            false,
+            Some("TLS handshakes with clients stall"),
+        ),
         (request("/shop"), false, true, None),
         (request("/closed"), false, false, None),
-        (request("/chat?EIO=4&transport=polling&sid=a"), false, false, None),
+        (
+            request("/chat?EIO=4&transport=polling&sid=a"),
+            false,
+            false,
+            None,
+        ),
         (request("/shop"), true, false, None),
         (Vec::new(), true, false, None),
     ];
@@ -113,7 +153,10 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         let mut proxy = with_routes(&upstreams, routes).await;
         proxy.enable_tls(&[&certificate]).await;
         let cluster = is_node.then_some(proxy.own.ip()).into_iter().collect();
-        proxy.proxy.set_networks(twinsite_proxy::OwnNetworks { cluster, ..Default::default() });
+        proxy.proxy.set_networks(twinsite_proxy::OwnNetworks {
+            cluster,
+            ..Default::default()
+        });
         for _ in 0..10 {
             ask(proxy.own, &get("/chat?before")).await;
         }
@@ -129,19 +172,33 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         // The harmless cases get some more rounds than the faults have needed.
         while rounds_left > 0 {
             for ((bytes, is_tls, ..), (proxy, fault)) in cases.iter().zip(&mut proxies) {
-                clients
-                    .spawn(send_and_leave(if *is_tls { proxy.floating } else { proxy.own }, bytes.clone()));
+                clients.spawn(send_and_leave(
+                    if *is_tls { proxy.floating } else { proxy.own },
+                    bytes.clone(),
+                ));
                 *fault = proxy.proxy.review_requests().or(fault.take());
             }
-            let is_found =
-                cases.iter().zip(&proxies).all(|(case, (_, fault))| case.3.is_none() || fault.is_some());
+            let is_found = cases
+                .iter()
+                .zip(&proxies)
+                .all(|(case, (_, fault))| case.3.is_none() || fault.is_some());
             rounds_left -= u32::from(is_found);
             sleep(Duration::from_millis(500)).await;
         }
     };
     drop(timeout(3 * SOON, sending).await);
     for (number, ((.., wanted), (_, fault))) in cases.iter().zip(&proxies).enumerate() {
-        assert_eq!(fault.is_some(), wanted.is_some(), "case {number}: {fault:?}");
-        assert!(fault.iter().zip(wanted).all(|(fault, wanted)| fault.contains(wanted)), "{fault:?}");
+        assert_eq!(
+            fault.is_some(),
+            wanted.is_some(),
+            "case {number}: {fault:?}"
+        );
+        assert!(
+            fault
+                .iter()
+                .zip(wanted)
+                .all(|(fault, wanted)| fault.contains(wanted)),
+            "{fault:?}"
+        );
     }
 }

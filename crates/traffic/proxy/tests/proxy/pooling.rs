@@ -13,7 +13,11 @@ async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {
     const BURST: usize = 4;
     const BURSTS: usize = 20;
     let (opened, closed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let shared = (Arc::clone(&opened), Arc::clone(&closed), Arc::new(Barrier::new(BURST)));
+    let shared = (
+        Arc::clone(&opened),
+        Arc::clone(&closed),
+        Arc::new(Barrier::new(BURST)),
+    );
     let upstream = scripted(move |mut stream| {
         let (opened, closed, burst) = shared.clone();
         async move {
@@ -23,14 +27,19 @@ async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {
             while let Ok(Some(line)) = lines.next_line().await {
                 if line.is_empty() {
                     burst.wait().await;
-                    writer.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                    writer
+                        .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                        .await
+                        .unwrap();
                 }
             }
             closed.fetch_add(1, SeqCst);
         }
     });
-    let proxy =
-        TestProxy::with(&[("one", upstream.await)], |spec| spec.proxy.idle_per_upstream_max = 1).await;
+    let proxy = TestProxy::with(&[("one", upstream.await)], |spec| {
+        spec.proxy.idle_per_upstream_max = 1
+    })
+    .await;
     let request = get("/web/");
     for _ in 0..BURSTS {
         for response in join_all((0..BURST).map(|_| ask(proxy.floating, &request))).await {
@@ -40,5 +49,8 @@ async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {
     // Each worker has its own pool, and a sweep may fall between two bursts.
     assert!(opened.load(SeqCst) <= BURSTS, "{opened:?} connections");
     let open = || opened.load(SeqCst) - closed.load(SeqCst);
-    until("one idle connection for each worker", || (1..=2).contains(&open())).await;
+    until("one idle connection for each worker", || {
+        (1..=2).contains(&open())
+    })
+    .await;
 }

@@ -13,6 +13,14 @@ pub(crate) fn program(name: &str) -> Option<Command> {
 /// Returns a `curl` that ignores the user's settings and accepts the test certificate.
 pub(crate) fn curl() -> Option<Command> {
     let mut curl = program("curl")?;
-    curl.args(["--disable", "--silent", "--insecure", "--noproxy", "*", "--max-time", "30"]);
+    curl.args([
+        "--disable",
+        "--silent",
+        "--insecure",
+        "--noproxy",
+        "*",
+        "--max-time",
+        "30",
+    ]);
     Some(curl)
 }

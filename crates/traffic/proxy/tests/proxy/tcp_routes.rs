@@ -1,7 +1,9 @@
 //! TCP routes: by port, and on a TLS port beside HTTPS.
 
 use crate::clients::tls::{Certificate, HOST, tls_handshake};
-use crate::fixture::{SOON, TestProxy, ask, get, public, read_until, reserved_address, scripted, upstream};
+use crate::fixture::{
+    SOON, TestProxy, ask, get, public, read_until, reserved_address, scripted, upstream,
+};
 use rustls::ClientConnection;
 use serde_json::{Value, json};
 use std::io::ErrorKind;
@@ -46,17 +48,26 @@ async fn proxy_with(upstreams: &[(&str, SocketAddr)], routes: &[Value]) -> TestP
 
 async fn connect(proxy: &TestProxy, greeting: &str) -> TcpStream {
     let mut stream = TcpStream::connect(proxy.floating).await.unwrap();
-    assert_eq!(read_until(&mut stream, b"\n").await, format!("{greeting}\n").as_bytes());
+    assert_eq!(
+        read_until(&mut stream, b"\n").await,
+        format!("{greeting}\n").as_bytes()
+    );
     stream
 }
 
 async fn rest(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, ErrorKind> {
     let mut bytes = Vec::new();
-    timeout(SOON, stream.read_to_end(&mut bytes)).await.unwrap().map(|_| bytes).map_err(|error| error.kind())
+    timeout(SOON, stream.read_to_end(&mut bytes))
+        .await
+        .unwrap()
+        .map(|_| bytes)
+        .map_err(|error| error.kind())
 }
 
 async fn is_reset(proxy: &TestProxy) -> bool {
-    let Ok(mut stream) = TcpStream::connect(proxy.floating).await else { return true };
+    let Ok(mut stream) = TcpStream::connect(proxy.floating).await else {
+        return true;
+    };
     rest(&mut stream).await == Err(ErrorKind::ConnectionReset)
 }
 
@@ -71,17 +82,30 @@ async fn a_server_speaks_first_and_responds_after_a_half_close() {
     assert!(rest(&mut stream).await == Ok(sent));
     let line = &proxy.access_log(1).await[0];
     assert_eq!(
-        json!([line["route"], line["upstream"], line["bytes_in"], line["bytes_out"]]),
+        json!([
+            line["route"],
+            line["upstream"],
+            line["bytes_in"],
+            line["bytes_out"]
+        ]),
         json!(["tcp0", "one", 3_000_000, 3_000_004])
     );
     assert_eq!(proxy.proxy.request_totals()[0]["tcp0"].requests, 1);
     // A route that names no upstreams takes only those that speak HTTP.
-    assert!(ask(proxy.own, &get("/web/")).await.contains("\r\n\r\nweb\n"));
+    assert!(
+        ask(proxy.own, &get("/web/"))
+            .await
+            .contains("\r\n\r\nweb\n")
+    );
 }
 
 #[tokio::test]
 async fn an_upstream_learns_the_client_by_the_proxy_protocol() {
-    let mut proxy = proxy_with(&[("one", server("one").await)], &[json!({ "upstreams": ["one"] })]).await;
+    let mut proxy = proxy_with(
+        &[("one", server("one").await)],
+        &[json!({ "upstreams": ["one"] })],
+    )
+    .await;
     proxy.change(|spec, _| spec.upstreams[0].proxy_protocol = Some(ProxyProtocol::V1));
     let mut stream = connect(&proxy, "one").await;
     stream.shutdown().await.unwrap();
@@ -96,9 +120,11 @@ async fn an_upstream_learns_the_client_by_the_proxy_protocol() {
 async fn only_a_route_for_a_primary_closes_working_connections_and_fails_closed() {
     for primary_only in [false, true] {
         let upstreams = [("one", server("one").await), ("two", server("two").await)];
-        let mut proxy =
-            proxy_with(&upstreams, &[json!({ "upstreams": ["one", "two"], "primary_only": primary_only })])
-                .await;
+        let mut proxy = proxy_with(
+            &upstreams,
+            &[json!({ "upstreams": ["one", "two"], "primary_only": primary_only })],
+        )
+        .await;
         let mut early = connect(&proxy, "one").await;
         proxy.set_verdict("one", Verdict::Unhealthy);
         connect(&proxy, "two").await;
@@ -125,11 +151,18 @@ async fn a_reset_or_the_end_of_the_lease_never_looks_like_the_end_of_the_data() 
         stream.read_u8().await.ok();
         stream.set_zero_linger().unwrap();
     });
-    let proxy = proxy_with(&[("one", breaking.await)], &[json!({ "upstreams": ["one"] })]).await;
+    let proxy = proxy_with(
+        &[("one", breaking.await)],
+        &[json!({ "upstreams": ["one"] })],
+    )
+    .await;
     let (mut first, mut second) = (connect(&proxy, "one").await, connect(&proxy, "one").await);
     first.write_u8(0).await.unwrap();
     assert_eq!(rest(&mut first).await, Err(ErrorKind::ConnectionReset));
-    proxy.proxy.close_floating(&public(), CloseMode::Planned, SOON).await;
+    proxy
+        .proxy
+        .close_floating(&public(), CloseMode::Planned, SOON)
+        .await;
     assert_eq!(rest(&mut second).await, Err(ErrorKind::ConnectionReset));
     assert_eq!(proxy.proxy.load().connections, 0);
 }
@@ -139,20 +172,36 @@ async fn the_probe_of_a_port_reaches_no_upstream() {
     static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
     let counting = scripted(|mut stream| async move {
         let number = CONNECTIONS.fetch_add(1, Ordering::SeqCst);
-        stream.write_all(format!("{number}\n").as_bytes()).await.ok();
+        stream
+            .write_all(format!("{number}\n").as_bytes())
+            .await
+            .ok();
     });
-    let proxy = proxy_with(&[("one", counting.await)], &[json!({ "upstreams": ["one"] })]).await;
-    proxy.proxy.set_networks(OwnNetworks { cluster: [proxy.floating.ip()].into(), ..OwnNetworks::default() });
+    let proxy = proxy_with(
+        &[("one", counting.await)],
+        &[json!({ "upstreams": ["one"] })],
+    )
+    .await;
+    proxy.proxy.set_networks(OwnNetworks {
+        cluster: [proxy.floating.ip()].into(),
+        ..OwnNetworks::default()
+    });
     // This thread also accepts, so the probe has closed before the proxy sees it.
     let probe = std::net::TcpStream::connect(proxy.floating).unwrap();
     probe.shutdown(std::net::Shutdown::Write).unwrap();
     probe.set_nonblocking(true).unwrap();
-    assert_eq!(rest(&mut TcpStream::from_std(probe).unwrap()).await, Ok(Vec::new()));
+    assert_eq!(
+        rest(&mut TcpStream::from_std(probe).unwrap()).await,
+        Ok(Vec::new())
+    );
     connect(&proxy, "0").await;
 }
 
 async fn shared_port(certificate: &Certificate) -> TestProxy {
-    let upstreams = [("passed", server("passed").await), ("ended", server("ended").await)];
+    let upstreams = [
+        ("passed", server("passed").await),
+        ("ended", server("ended").await),
+    ];
     let routes = [
         json!({ "upstreams": ["passed"], "tls": "pass", "server_names": ["*.pass.example"] }),
         json!({ "upstreams": ["ended"], "tls": "terminate", "alpn": ["stun.turn"] }),
@@ -166,7 +215,8 @@ async fn shared_port(certificate: &Certificate) -> TestProxy {
 fn client_hello(certificate: &Certificate, protocols: usize) -> Vec<u8> {
     let mut config = Arc::unwrap_or_clone(certificate.trusted(&vec![&[b'x'; 200][..]; protocols]));
     config.max_fragment_size = Some(500);
-    let mut client = ClientConnection::new(Arc::new(config), "DB.pass.example".try_into().unwrap()).unwrap();
+    let mut client =
+        ClientConnection::new(Arc::new(config), "DB.pass.example".try_into().unwrap()).unwrap();
     let mut bytes = Vec::new();
     while client.write_tls(&mut bytes).unwrap() > 0 {}
     bytes
@@ -176,20 +226,29 @@ fn client_hello(certificate: &Certificate, protocols: usize) -> Vec<u8> {
 async fn https_shares_its_port_by_name_and_by_protocol() {
     let certificate = Certificate::new("meet", HOST);
     let proxy = shared_port(&certificate).await;
-    let mut web = tls_handshake(proxy.floating, &certificate.trusted(&[b"http/1.1"]), HOST).await.unwrap();
+    let mut web = tls_handshake(proxy.floating, &certificate.trusted(&[b"http/1.1"]), HOST)
+        .await
+        .unwrap();
     web.write_all(get("/web/").as_bytes()).await.unwrap();
     assert!(rest(&mut web).await.unwrap().starts_with(b"HTTP/1.1 200"));
 
-    let mut turn =
-        tls_handshake(proxy.floating, &certificate.trusted(&[b"h2", b"stun.turn"]), HOST).await.unwrap();
+    let mut turn = tls_handshake(
+        proxy.floating,
+        &certificate.trusted(&[b"h2", b"stun.turn"]),
+        HOST,
+    )
+    .await
+    .unwrap();
     assert_eq!(turn.get_ref().1.alpn_protocol(), Some(&b"stun.turn"[..]));
     turn.write_all(b"allocate").await.unwrap();
     turn.shutdown().await.unwrap();
     assert_eq!(rest(&mut turn).await.unwrap(), b"ended\nallocate");
 
     for (protocols, part) in [(0, 1), (100, 1_400), (100, 64_000)] {
-        let (hello, mut stream) =
-            (client_hello(&certificate, protocols), TcpStream::connect(proxy.floating).await.unwrap());
+        let (hello, mut stream) = (
+            client_hello(&certificate, protocols),
+            TcpStream::connect(proxy.floating).await.unwrap(),
+        );
         stream.set_nodelay(true).unwrap();
         for bytes in hello.chunks(part) {
             stream.write_all(bytes).await.unwrap();
@@ -218,12 +277,19 @@ async fn a_client_without_a_usable_hello_is_closed() {
     for length in [0, 100] {
         assert!(is_closed(proxy.floating, &client_hello(&certificate, 0)[..length]).await);
     }
-    until("no connection is left", || proxy.proxy.load().connections == 0).await;
+    until("no connection is left", || {
+        proxy.proxy.load().connections == 0
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_healthy_upstream_that_refuses_its_clients_is_a_fault() {
-    let proxy = proxy_with(&[("dead", reserved_address())], &[json!({ "upstreams": ["dead"] })]).await;
+    let proxy = proxy_with(
+        &[("dead", reserved_address())],
+        &[json!({ "upstreams": ["dead"] })],
+    )
+    .await;
     let clients = async {
         loop {
             assert!(is_reset(&proxy).await);
@@ -234,5 +300,8 @@ async fn a_healthy_upstream_that_refuses_its_clients_is_a_fault() {
         }
     };
     let fault = timeout(3 * SOON, clients).await.unwrap();
-    assert!(fault.contains("route tcp0 do not reach upstream dead"), "{fault}");
+    assert!(
+        fault.contains("route tcp0 do not reach upstream dead"),
+        "{fault}"
+    );
 }

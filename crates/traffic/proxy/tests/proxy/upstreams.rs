@@ -49,7 +49,12 @@ async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
                     });
                 }
                 async move {
-                    let echo = format!("{:?} {} {:?}", request.version(), request.uri(), request.headers());
+                    let echo = format!(
+                        "{:?} {} {:?}",
+                        request.version(),
+                        request.uri(),
+                        request.headers()
+                    );
                     let body = request.into_body().collect().await.unwrap().to_bytes();
                     let echo = [echo.as_bytes(), b"\n", &body].concat();
                     Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(echo))))
@@ -77,7 +82,10 @@ async fn h2c_carries_requests_and_http1_carries_websockets() {
     });
     for answer in futures_util::future::join_all(requests).await {
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-        assert!(answer.contains("HTTP/2.0 http://meet.example.org/web/a?b=c"), "{answer}");
+        assert!(
+            answer.contains("HTTP/2.0 http://meet.example.org/web/a?b=c"),
+            "{answer}"
+        );
         assert!(
             answer.contains("\"x-forwarded-for\": \"127.0.0.1\"") && answer.ends_with("body"),
             "{answer}"
@@ -89,12 +97,35 @@ async fn h2c_carries_requests_and_http1_carries_websockets() {
     for _ in 0..20 {
         assert!(ask(bench.own, &get("/web/")).await.contains("HTTP/2.0"));
     }
-    assert!(connections.load(Ordering::Relaxed) <= 2, "connections are not shared");
+    assert!(
+        connections.load(Ordering::Relaxed) <= 2,
+        "connections are not shared"
+    );
 
     let mut socket = websocket(bench.own, "/rooms/?roomId=a").await;
-    assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "h1");
+    assert_eq!(
+        socket
+            .next()
+            .await
+            .unwrap()
+            .unwrap()
+            .into_text()
+            .unwrap()
+            .as_str(),
+        "h1"
+    );
     socket.send(Message::text("hello")).await.unwrap();
-    assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "hello");
+    assert_eq!(
+        socket
+            .next()
+            .await
+            .unwrap()
+            .unwrap()
+            .into_text()
+            .unwrap()
+            .as_str(),
+        "hello"
+    );
 }
 
 /// A pitfall in the meeting service's own configuration: Node's `http` server does not support HTTP/2.
@@ -104,7 +135,10 @@ async fn an_upstream_without_http2_falls_back_to_http1() {
     let bench = TestProxy::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
     for _ in 0..5 {
         let answer = ask(bench.own, &get("/web/")).await;
-        assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("GET /web/ HTTP/1.1"), "{answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 200 ") && answer.contains("GET /web/ HTTP/1.1"),
+            "{answer}"
+        );
     }
 }
 
@@ -132,7 +166,9 @@ async fn a_tls_upstream_is_used_and_verified() {
             if is_first {
                 tokio::time::sleep(Duration::from_millis(3_200)).await;
             }
-            let Ok(mut stream) = acceptor.accept(stream).await else { return };
+            let Ok(mut stream) = acceptor.accept(stream).await else {
+                return;
+            };
             let mut inner = TcpStream::connect(plain).await.unwrap();
             drop(tokio::io::copy_bidirectional(&mut stream, &mut inner).await);
             drop(stream.shutdown().await);
@@ -152,17 +188,43 @@ async fn a_tls_upstream_is_used_and_verified() {
         }
     })
     .await;
-    assert!(ask(bench.own, &get("/web/")).await.starts_with("HTTP/1.1 200 "));
+    assert!(
+        ask(bench.own, &get("/web/"))
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
     let mut socket = websocket(bench.own, "/rooms/?roomId=a").await;
-    assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "one");
+    assert_eq!(
+        socket
+            .next()
+            .await
+            .unwrap()
+            .unwrap()
+            .into_text()
+            .unwrap()
+            .as_str(),
+        "one"
+    );
     let long = "x".repeat(2_000_000);
     socket.send(Message::text(long.clone())).await.unwrap();
     assert!(
-        timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap().into_text().unwrap().as_str() == long
+        timeout(SOON, socket.next())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap()
+            .into_text()
+            .unwrap()
+            .as_str()
+            == long
     );
 
     bench.change(|spec, _| spec.upstreams[0].tls.name = Some("other.internal".to_owned()));
-    assert!(ask(bench.own, &get("/web/")).await.starts_with("HTTP/1.1 502 "));
+    assert!(
+        ask(bench.own, &get("/web/"))
+            .await
+            .starts_with("HTTP/1.1 502 ")
+    );
 }
 
 async fn count_responders(bench: &TestProxy, times: usize) -> BTreeMap<String, usize> {
@@ -170,17 +232,25 @@ async fn count_responders(bench: &TestProxy, times: usize) -> BTreeMap<String, u
     for _ in 0..times {
         let answer = ask(bench.own, &get("/web/")).await;
         let body = answer.split("\r\n\r\n").nth(1).unwrap_or_default();
-        *answers.entry(body.lines().next().unwrap_or_default().to_owned()).or_default() += 1;
+        *answers
+            .entry(body.lines().next().unwrap_or_default().to_owned())
+            .or_default() += 1;
     }
     answers
 }
 
 #[tokio::test]
 async fn a_heavier_upstream_gets_more() {
-    let bench = TestProxy::with(&[("one", upstream("one").await), ("two", upstream("two").await)], |spec| {
-        spec.upstreams[0].weight = 3;
-        spec.routes[1].balance = Balance::RoundRobin;
-    })
+    let bench = TestProxy::with(
+        &[
+            ("one", upstream("one").await),
+            ("two", upstream("two").await),
+        ],
+        |spec| {
+            spec.upstreams[0].weight = 3;
+            spec.routes[1].balance = Balance::RoundRobin;
+        },
+    )
     .await;
     let answers = count_responders(&bench, 80).await;
     assert!(answers["one"].abs_diff(60) <= 4, "{answers:?}");
@@ -205,41 +275,67 @@ async fn a_failing_upstream_is_ejected_on_this_node() {
     drop(futures_util::future::join_all((0..40).map(|_| ask(bench.own, &request))).await);
     let before = attempts.load(Ordering::Relaxed);
     assert!(before >= 2);
-    assert_eq!(count_responders(&bench, 20).await, BTreeMap::from([("good".to_owned(), 20)]));
-    assert_eq!(attempts.load(Ordering::Relaxed), before, "it was asked again");
+    assert_eq!(
+        count_responders(&bench, 20).await,
+        BTreeMap::from([("good".to_owned(), 20)])
+    );
+    assert_eq!(
+        attempts.load(Ordering::Relaxed),
+        before,
+        "it was asked again"
+    );
 }
 
 #[tokio::test]
 async fn a_recovered_upstream_starts_slowly() {
-    let mut bench =
-        TestProxy::with(&[("one", upstream("one").await), ("two", upstream("two").await)], |spec| {
+    let mut bench = TestProxy::with(
+        &[
+            ("one", upstream("one").await),
+            ("two", upstream("two").await),
+        ],
+        |spec| {
             spec.routes[1].balance = Balance::RoundRobin;
             spec.health.slow_start = HumanDuration(Duration::from_secs(3_600));
-        })
-        .await;
+        },
+    )
+    .await;
     // Each core has its own round-robin counter.
     assert!(count_responders(&bench, 20).await["one"].abs_diff(10) <= 2);
     bench.judge("one", Verdict::Unhealthy);
     assert!(!count_responders(&bench, 10).await.contains_key("one"));
     bench.judge("one", Verdict::Healthy);
     let answers = count_responders(&bench, 60).await;
-    assert!(answers.get("one").is_none_or(|count| *count <= 6), "{answers:?}");
+    assert!(
+        answers.get("one").is_none_or(|count| *count <= 6),
+        "{answers:?}"
+    );
     bench.change(|spec, _| {
         spec.routes[1].balance = Balance::First;
         spec.routes[1].upstreams = vec![name("one")];
     });
-    assert_eq!(count_responders(&bench, 5).await["one"], 5, "where there is no other it is given all");
+    assert_eq!(
+        count_responders(&bench, 5).await["one"],
+        5,
+        "where there is no other it is given all"
+    );
 }
 
 #[tokio::test]
 async fn retries_are_bounded() {
-    let bench = TestProxy::with(&["one", "two", "three"].map(|name| (name, reserved_address())), |spec| {
-        spec.proxy.retry_percent = 0;
-        spec.routes[1].balance = Balance::RoundRobin;
-    })
+    let bench = TestProxy::with(
+        &["one", "two", "three"].map(|name| (name, reserved_address())),
+        |spec| {
+            spec.proxy.retry_percent = 0;
+            spec.routes[1].balance = Balance::RoundRobin;
+        },
+    )
     .await;
     for _ in 0..200 {
-        assert!(ask(bench.own, &get("/web/")).await.starts_with("HTTP/1.1 502 "));
+        assert!(
+            ask(bench.own, &get("/web/"))
+                .await
+                .starts_with("HTTP/1.1 502 ")
+        );
     }
     let mut page = twinsite_proxy::MetricsPage::default();
     bench.proxy.write_metrics(&mut page);
@@ -259,9 +355,16 @@ async fn killable_upstream(tasks: &mut JoinSet<()>, connections: TaskTracker) ->
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             serving.spawn(connections.track_future(async move {
-                while stream.read(&mut [0; 4_096]).await.is_ok_and(|count| count > 0) {
+                while stream
+                    .read(&mut [0; 4_096])
+                    .await
+                    .is_ok_and(|count| count > 0)
+                {
                     tokio::time::sleep(Duration::from_millis(5)).await;
-                    stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.ok();
+                    stream
+                        .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+                        .await
+                        .ok();
                 }
             }));
         }
@@ -275,10 +378,19 @@ async fn client(to: SocketAddr, answers: watch::Sender<usize>) -> Option<Instant
     let (mut answer, mut failed) = (vec![0; 4_096], None);
     for _ in 0..40 {
         let sent = Instant::now();
-        stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: meet.example.org\r\n\r\n").await.unwrap();
-        let count = timeout(SOON, stream.read(&mut answer)).await.unwrap().unwrap();
+        stream
+            .write_all(b"GET /web/ HTTP/1.1\r\nHost: meet.example.org\r\n\r\n")
+            .await
+            .unwrap();
+        let count = timeout(SOON, stream.read(&mut answer))
+            .await
+            .unwrap()
+            .unwrap();
         let text = String::from_utf8_lossy(&answer[..count]);
-        assert!(text.starts_with("HTTP/1.1 200 ") || text.starts_with("HTTP/1.1 502 "), "{text}");
+        assert!(
+            text.starts_with("HTTP/1.1 200 ") || text.starts_with("HTTP/1.1 502 "),
+            "{text}"
+        );
         failed = text.starts_with("HTTP/1.1 502 ").then_some(sent).or(failed);
         answers.send_modify(|answers| *answers += 1);
     }
@@ -287,10 +399,17 @@ async fn client(to: SocketAddr, answers: watch::Sender<usize>) -> Option<Instant
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_an_upstream_fails_only_requests_in_flight() {
-    let (mut victim, mut survivor, connections) = (JoinSet::new(), JoinSet::new(), TaskTracker::new());
+    let (mut victim, mut survivor, connections) =
+        (JoinSet::new(), JoinSet::new(), TaskTracker::new());
     let upstreams = [
-        ("mortal", killable_upstream(&mut victim, connections.clone()).await),
-        ("other", killable_upstream(&mut survivor, TaskTracker::new()).await),
+        (
+            "mortal",
+            killable_upstream(&mut victim, connections.clone()).await,
+        ),
+        (
+            "other",
+            killable_upstream(&mut survivor, TaskTracker::new()).await,
+        ),
     ];
     let bench = TestProxy::with(&upstreams, |spec| {
         spec.routes[1].balance = Balance::RoundRobin;
@@ -299,26 +418,48 @@ async fn killing_an_upstream_fails_only_requests_in_flight() {
     })
     .await;
     let (answers, mut progress) = watch::channel(0);
-    let clients: JoinSet<_> = (0..100).map(|_| client(bench.own, answers.clone())).collect();
+    let clients: JoinSet<_> = (0..100)
+        .map(|_| client(bench.own, answers.clone()))
+        .collect();
     progress.wait_for(|answers| *answers >= 500).await.unwrap();
     victim.shutdown().await;
     connections.close();
     connections.wait().await;
     let killed = Instant::now();
-    assert!(*progress.borrow() < 3_900, "the clients ended before the kill");
-    let late = clients.join_all().await.into_iter().flatten().filter(|sent| *sent > killed);
-    assert_eq!(late.count(), 0, "clients with a failed request after the kill");
+    assert!(
+        *progress.borrow() < 3_900,
+        "the clients ended before the kill"
+    );
+    let late = clients
+        .join_all()
+        .await
+        .into_iter()
+        .flatten()
+        .filter(|sent| *sent > killed);
+    assert_eq!(
+        late.count(),
+        0,
+        "clients with a failed request after the kill"
+    );
 }
 
 #[tokio::test]
 async fn only_idempotent_requests_are_retried_after_a_reset() {
     // Closing with unread bytes sends a reset.
-    for (method, bytes_read, status) in [("GET", 1, "200"), ("POST", 1, "502"), ("GET", 4_096, "502")] {
+    for (method, bytes_read, status) in
+        [("GET", 1, "200"), ("POST", 1, "502"), ("GET", 4_096, "502")]
+    {
         let bad =
-            scripted(move |mut stream| async move { drop(stream.read(&mut vec![0; bytes_read]).await) });
+            scripted(
+                move |mut stream| async move { drop(stream.read(&mut vec![0; bytes_read]).await) },
+            );
         let upstreams = [("bad", bad.await), ("good", upstream("good").await)];
-        let bench = TestProxy::with(&upstreams, |spec| spec.routes[1].balance = Balance::First).await;
+        let bench =
+            TestProxy::with(&upstreams, |spec| spec.routes[1].balance = Balance::First).await;
         let answer = ask(bench.own, &get("/web/").replace("GET", method)).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{method}, {bytes_read}: {answer}");
+        assert!(
+            answer.starts_with(&format!("HTTP/1.1 {status} ")),
+            "{method}, {bytes_read}: {answer}"
+        );
     }
 }

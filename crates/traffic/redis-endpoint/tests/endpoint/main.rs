@@ -1,5 +1,9 @@
 //! Tests the endpoint in front of real servers that are killed, frozen, restarted and replaced.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod server;
 mod stateful;
@@ -25,7 +29,10 @@ const REPEATS: usize = 20;
 
 fn now() -> BootTime {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    BootTime(Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap()))
+    BootTime(Duration::new(
+        now.tv_sec.unsigned_abs(),
+        u32::try_from(now.tv_nsec).unwrap(),
+    ))
 }
 
 /// An endpoint on a thread of its own.
@@ -39,7 +46,11 @@ fn server_settings(redis: &Redis) -> Arc<RedisServer> {
 }
 
 fn options() -> RedisEndpointOptions {
-    RedisEndpointOptions { timeout: 2 * SOON, response_timeout: 2 * SOON, ..RedisEndpointOptions::new(now) }
+    RedisEndpointOptions {
+        timeout: 2 * SOON,
+        response_timeout: 2 * SOON,
+        ..RedisEndpointOptions::new(now)
+    }
 }
 
 impl Endpoint {
@@ -51,8 +62,12 @@ impl Endpoint {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
-        let listen = || RedisEndpointListener::Tcp(tokio::net::TcpListener::from_std(listener).unwrap());
-        Self { address, route: Self::listening(options, route, listen) }
+        let listen =
+            || RedisEndpointListener::Tcp(tokio::net::TcpListener::from_std(listener).unwrap());
+        Self {
+            address,
+            route: Self::listening(options, route, listen),
+        }
     }
 
     fn listening(
@@ -62,22 +77,39 @@ impl Endpoint {
     ) -> watch::Sender<Route> {
         let (route, guided) = watch::channel(route);
         std::thread::spawn(move || {
-            let runtime =
-                Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).unwrap();
+            let runtime = Builder::new_current_thread()
+                .enable_all()
+                .build_local(LocalOptions::default())
+                .unwrap();
             runtime.block_on(async {
-                twinsite_redis_endpoint::RedisEndpoint::start(guided, options).serve(listen()).await;
+                twinsite_redis_endpoint::RedisEndpoint::start(guided, options)
+                    .serve(listen())
+                    .await;
             });
         });
         route
     }
 
     fn before(redis: &Redis) -> Self {
-        Self::start(Route::To { server: server_settings(redis), under: None })
+        Self::start(Route::To {
+            server: server_settings(redis),
+            under: None,
+        })
     }
 
     fn with_timeouts(redis: &Redis, timeout: Duration, response_timeout: Duration) -> Self {
-        let options = RedisEndpointOptions { timeout, response_timeout, ..options() };
-        Self::with(options, Route::To { server: server_settings(redis), under: None })
+        let options = RedisEndpointOptions {
+            timeout,
+            response_timeout,
+            ..options()
+        };
+        Self::with(
+            options,
+            Route::To {
+                server: server_settings(redis),
+                under: None,
+            },
+        )
     }
 
     fn client(&self) -> Client {
@@ -104,20 +136,33 @@ impl Client {
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n") {
             let mut byte = [0];
-            self.0.read_exact(&mut byte).unwrap_or_else(|error| panic!("{error} after {answer:?}"));
+            self.0
+                .read_exact(&mut byte)
+                .unwrap_or_else(|error| panic!("{error} after {answer:?}"));
             answer.push(byte[0]);
         }
         if b"$=".contains(&answer[0]) && answer[1] != b'-' {
-            let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2]).unwrap().parse().unwrap();
+            let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2])
+                .unwrap()
+                .parse()
+                .unwrap();
             let mut value = vec![0; length + 2];
             self.0.read_exact(&mut value).unwrap();
             return String::from_utf8(value).unwrap().trim_end().to_owned();
         }
         if b"*%~>".contains(&answer[0]) && answer[1] != b'-' {
-            let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2]).unwrap().parse().unwrap();
-            let elements = (0..length * if answer[0] == b'%' { 2 } else { 1 }).map(|_| self.receive());
+            let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2])
+                .unwrap()
+                .parse()
+                .unwrap();
+            let elements =
+                (0..length * if answer[0] == b'%' { 2 } else { 1 }).map(|_| self.receive());
             let kind = (answer[0] != b'*').then(|| char::from(answer[0]).to_string());
-            return kind.into_iter().chain(elements).collect::<Vec<_>>().join(" ");
+            return kind
+                .into_iter()
+                .chain(elements)
+                .collect::<Vec<_>>()
+                .join(" ");
         }
         String::from_utf8(answer).unwrap().trim_end().to_owned()
     }
@@ -138,7 +183,9 @@ fn encode(words: &[&str]) -> Vec<u8> {
 
 #[test]
 fn a_server_restart_is_invisible_to_clients() {
-    let Some(mut redis) = Redis::start() else { return };
+    let Some(mut redis) = Redis::start() else {
+        return;
+    };
     let endpoint = Endpoint::before(&redis);
     let (mut one, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(one.ask(&["SET", "a", "1", "EX", "60"]), "+OK");
@@ -164,15 +211,25 @@ fn commands_time_out_and_a_later_retry_succeeds() {
     let begun = Instant::now();
     let answer = client.ask(&["GET", "a"]);
     let waited = begun.elapsed();
-    assert!(answer.starts_with("-TRYAGAIN twinsite: no answer from Redis"), "{answer}");
-    assert!((TIMEOUT..time_limit(TIMEOUT + Duration::from_millis(100))).contains(&waited), "{waited:?}");
+    assert!(
+        answer.starts_with("-TRYAGAIN twinsite: no answer from Redis"),
+        "{answer}"
+    );
+    assert!(
+        (TIMEOUT..time_limit(TIMEOUT + Duration::from_millis(100))).contains(&waited),
+        "{waited:?}"
+    );
     // The outage has now lasted longer than the command timeout.
     std::thread::sleep(TIMEOUT / 2);
     let begun = Instant::now();
     for _ in 0..REPEATS {
         assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
     }
-    assert!(begun.elapsed() < time_limit(TIMEOUT / 4), "{:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < time_limit(TIMEOUT / 4),
+        "{:?}",
+        begun.elapsed()
+    );
     redis.thaw();
     let begun = Instant::now();
     while client.ask(&["GET", "a"]) != "1" {
@@ -192,31 +249,61 @@ fn expired_commands_do_not_delay_later_timeouts() {
     for client in [&mut one, &mut other] {
         let begun = Instant::now();
         assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
-        assert!(begun.elapsed() < time_limit(TIMEOUT + Duration::from_millis(100)), "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < time_limit(TIMEOUT + Duration::from_millis(100)),
+            "{:?}",
+            begun.elapsed()
+        );
     }
 }
 
 #[test]
 fn stale_replies_keep_users_logged_in_during_an_outage() {
-    let Some(mut redis) = Redis::start() else { return };
-    let options =
-        RedisEndpointOptions { serve_stale: Some(Duration::from_mins(1)), timeout: 2 * TIMEOUT, ..options() };
-    let endpoint = Endpoint::with(options, Route::To { server: server_settings(&redis), under: None });
+    let Some(mut redis) = Redis::start() else {
+        return;
+    };
+    let options = RedisEndpointOptions {
+        serve_stale: Some(Duration::from_mins(1)),
+        timeout: 2 * TIMEOUT,
+        ..options()
+    };
+    let endpoint = Endpoint::with(
+        options,
+        Route::To {
+            server: server_settings(&redis),
+            under: None,
+        },
+    );
     let (mut client, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(client.ask(&["SET", "sess:a", "ada", "EX", "3600"]), "+OK");
     assert_eq!(client.ask(&["SET", "sess:b", "bob", "EX", "3600"]), "+OK");
     let begun = Instant::now();
     redis.kill();
     other.send(&["DEL", "sess:b"]); // bob logs out
-    assert_eq!(client.ask(&["GET", "sess:a"]), "ada", "a change of the primary would have been over by now");
-    assert!((TIMEOUT..time_limit(2 * TIMEOUT)).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    assert_eq!(
+        client.ask(&["GET", "sess:a"]),
+        "ada",
+        "a change of the primary would have been over by now"
+    );
+    assert!(
+        (TIMEOUT..time_limit(2 * TIMEOUT)).contains(&begun.elapsed()),
+        "{:?}",
+        begun.elapsed()
+    );
     let begun = Instant::now();
     for _ in 0..REPEATS {
         assert_eq!(client.ask(&["GET", "sess:a"]), "ada");
         assert_eq!(client.ask(&["EXPIRE", "sess:a", "3600"]), ":1");
     }
-    assert!(begun.elapsed() < time_limit(TIMEOUT / 4), "{:?}", begun.elapsed());
-    for (command, why) in [(&["GET", "sess:b"][..], "he has left"), (&["SET", "sess:c", "eve"], "a login")] {
+    assert!(
+        begun.elapsed() < time_limit(TIMEOUT / 4),
+        "{:?}",
+        begun.elapsed()
+    );
+    for (command, why) in [
+        (&["GET", "sess:b"][..], "he has left"),
+        (&["SET", "sess:c", "eve"], "a login"),
+    ] {
         assert!(client.ask(command).starts_with("-TRYAGAIN"), "{why}");
     }
     redis.restart();
@@ -229,7 +316,9 @@ fn stale_replies_keep_users_logged_in_during_an_outage() {
 
 #[test]
 fn non_idempotent_commands_are_not_repeated() {
-    let Some(mut redis) = Redis::start() else { return };
+    let Some(mut redis) = Redis::start() else {
+        return;
+    };
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["INCR", "n"]), ":1");
@@ -237,55 +326,92 @@ fn non_idempotent_commands_are_not_repeated() {
     assert_eq!(direct.ask(&["CLIENT", "PAUSE", "600000", "WRITE"]), "+OK");
     client.send(&["INCR", "n"]);
     let begun = Instant::now();
-    while !direct.ask(&["INFO", "clients"]).contains("blocked_clients:1") {
+    while !direct
+        .ask(&["INFO", "clients"])
+        .contains("blocked_clients:1")
+    {
         assert!(begun.elapsed() < SOON, "the server gets no command");
     }
     redis.kill();
     assert!(client.receive().contains("unknown whether"), "it was sent");
     client.send(&["INCR", "n"]);
     redis.restart();
-    assert_eq!(client.receive(), ":1", "this one was not, and the server begins empty");
+    assert_eq!(
+        client.receive(),
+        ":1",
+        "this one was not, and the server begins empty"
+    );
 }
 
 #[test]
 fn answers_of_a_former_primary_do_not_count() {
-    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else { return };
-    let permit = |epoch, left| Permit { token: Token::new(1, epoch), until: now() + left };
+    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
+    let permit = |epoch, left| Permit {
+        token: Token::new(1, epoch),
+        until: now() + left,
+    };
     let long = Duration::from_secs(600);
     let (to_old, to_new) = (server_settings(&old), server_settings(&new));
-    let route = |server, under| Route::To { server: Arc::clone(server), under: Some(under) };
+    let route = |server, under| Route::To {
+        server: Arc::clone(server),
+        under: Some(under),
+    };
     let endpoint = Endpoint::start(route(&to_old, permit(1, long)));
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["SET", "a", "old"]), "+OK");
 
     // The permit expires without a stop message, as after a process stall.
-    endpoint.route.send_replace(route(&to_old, permit(1, Duration::ZERO)));
+    endpoint
+        .route
+        .send_replace(route(&to_old, permit(1, Duration::ZERO)));
     client.send(&["SET", "a", "new"]);
     client.send(&["GET", "a"]);
     std::thread::sleep(Duration::from_millis(200));
     client.0.set_nonblocking(true).unwrap();
-    assert_eq!(client.0.peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    assert_eq!(
+        client.0.peek(&mut [0]).unwrap_err().kind(),
+        std::io::ErrorKind::WouldBlock
+    );
     client.0.set_nonblocking(false).unwrap();
 
     endpoint.route.send_replace(route(&to_new, permit(2, long)));
-    assert_eq!((client.receive(), client.receive()), ("+OK".to_owned(), "new".to_owned()));
-    assert_eq!(Client::of(([127, 0, 0, 1], new.port).into()).ask(&["GET", "a"]), "new");
+    assert_eq!(
+        (client.receive(), client.receive()),
+        ("+OK".to_owned(), "new".to_owned())
+    );
+    assert_eq!(
+        Client::of(([127, 0, 0, 1], new.port).into()).ask(&["GET", "a"]),
+        "new"
+    );
 }
 
 #[test]
 fn a_replica_is_no_primary_until_it_is_made_one() {
-    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else { return };
+    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
     let port = old.port.to_string();
     let mut direct = Client::of(([127, 0, 0, 1], new.port).into());
     assert_eq!(direct.ask(&["REPLICAOF", "127.0.0.1", &port]), "+OK");
-    assert_eq!(Client::of(([127, 0, 0, 1], old.port).into()).ask(&["SET", "a", "1"]), "+OK");
+    assert_eq!(
+        Client::of(([127, 0, 0, 1], old.port).into()).ask(&["SET", "a", "1"]),
+        "+OK"
+    );
     let begun = Instant::now();
     while direct.ask(&["GET", "a"]) != "1" {
         assert!(begun.elapsed() < SOON, "it does not follow");
         std::thread::sleep(Duration::from_millis(10));
     }
-    let under = Permit { token: Token::new(1, 1), until: now() + Duration::from_secs(600) };
-    let managed = Endpoint::start(Route::To { server: server_settings(&new), under: Some(under) });
+    let under = Permit {
+        token: Token::new(1, 1),
+        until: now() + Duration::from_secs(600),
+    };
+    let managed = Endpoint::start(Route::To {
+        server: server_settings(&new),
+        under: Some(under),
+    });
     let outside = Endpoint::before(&new);
     let (mut one, mut other) = (managed.client(), outside.client());
     one.send(&["GET", "a"]);
@@ -297,7 +423,10 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
         client.0.set_nonblocking(false).unwrap();
     }
     assert_eq!(direct.ask(&["REPLICAOF", "NO", "ONE"]), "+OK");
-    assert_eq!((one.receive(), other.receive()), ("1".to_owned(), "+OK".to_owned()));
+    assert_eq!(
+        (one.receive(), other.receive()),
+        ("1".to_owned(), "+OK".to_owned())
+    );
 
     // A server that stays a replica has its errors passed on, so that clients do not wait in vain.
     assert_eq!(direct.ask(&["REPLICAOF", "127.0.0.1", &port]), "+OK");
@@ -379,14 +508,19 @@ fn replies_match_those_of_a_real_server() {
         let (ours, theirs) = (here.ask(line), there.ask(line));
         // Time passes between the commands to the two servers.
         let seconds = |reply: &str| reply.strip_prefix(':')?.parse::<u64>().ok();
-        let is_close =
-            seconds(&ours).zip(seconds(&theirs)).is_some_and(|(one, other)| one.abs_diff(other) < 20);
+        let is_close = seconds(&ours)
+            .zip(seconds(&theirs))
+            .is_some_and(|(one, other)| one.abs_diff(other) < 20);
         let same = ours == theirs
             || (line[0] == "TTL" && is_close)
             || (ours.starts_with("-ERR") && theirs.starts_with("-ERR"));
         assert!(same, "{:?}: {ours:.200} instead of {theirs:.200}", line[0]);
     }
-    assert_eq!(endpoint.client().ask(&["GET", "long"]), "$-1", "another client is in another database");
+    assert_eq!(
+        endpoint.client().ask(&["GET", "long"]),
+        "$-1",
+        "another client is in another database"
+    );
 }
 
 #[test]
@@ -405,7 +539,10 @@ fn answers_keep_the_order_of_the_commands() {
     let writing = std::thread::spawn(move || writer.write_all(&all).unwrap());
     for n in 0..3_000 {
         let text = n.to_string();
-        assert_eq!([client.receive(), client.receive(), client.receive()], ["+OK", &text, &text]);
+        assert_eq!(
+            [client.receive(), client.receive(), client.receive()],
+            ["+OK", &text, &text]
+        );
     }
     writing.join().unwrap();
 }
@@ -417,7 +554,11 @@ fn a_reply_just_beyond_the_limit_is_refused() {
     let mut client = endpoint.client();
     // The length line comes on top of these 64 MiB.
     assert_eq!(client.ask(&["SETRANGE", "a", "67108863", "x"]), ":67108864");
-    assert!(client.ask(&["GET", "a"]).starts_with("-ERR twinsite: the answer is too large"));
+    assert!(
+        client
+            .ask(&["GET", "a"])
+            .starts_with("-ERR twinsite: the answer is too large")
+    );
 }
 
 #[test]
@@ -428,14 +569,20 @@ fn only_a_script_can_run_a_server_command() {
     for command in [&["FLUSHALL"][..], &["SWAPDB", "0", "1"]] {
         assert!(client.ask(command).contains("does not go through"));
     }
-    assert_eq!(client.ask(&["EVAL", "return redis.call('FLUSHALL')", "0"]), "+OK", "as SECURITY.md states");
+    assert_eq!(
+        client.ask(&["EVAL", "return redis.call('FLUSHALL')", "0"]),
+        "+OK",
+        "as SECURITY.md states"
+    );
 }
 
 /// A batch may be half answered when the connection is lost.
 #[test]
 fn pipelined_commands_get_one_reply_each_across_restarts() {
     const PAIRS: usize = 200_000;
-    let Some(mut redis) = Redis::start() else { return };
+    let Some(mut redis) = Redis::start() else {
+        return;
+    };
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     let mut writer = client.0.try_clone().unwrap();
@@ -445,7 +592,9 @@ fn pipelined_commands_get_one_reply_each_across_restarts() {
                 let (key, value) = (format!("k{}", n % 1_000), n.to_string());
                 [encode(&["SET", &key, &value]), encode(&["GET", &key])].concat()
             };
-            writer.write_all(&(from..from + 100).flat_map(pair).collect::<Vec<_>>()).unwrap();
+            writer
+                .write_all(&(from..from + 100).flat_map(pair).collect::<Vec<_>>())
+                .unwrap();
         }
     });
     let mut lost = 0;
@@ -474,13 +623,22 @@ fn a_unix_socket_works_like_a_port() {
     let path = folder.path().join("redis.sock");
     let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
     listener.set_nonblocking(true).unwrap();
-    let listen = || RedisEndpointListener::Unix(tokio::net::UnixListener::from_std(listener).unwrap());
-    let _route =
-        Endpoint::listening(options(), Route::To { server: server_settings(&redis), under: None }, listen);
+    let listen =
+        || RedisEndpointListener::Unix(tokio::net::UnixListener::from_std(listener).unwrap());
+    let _route = Endpoint::listening(
+        options(),
+        Route::To {
+            server: server_settings(&redis),
+            under: None,
+        },
+        listen,
+    );
     let mut client = std::os::unix::net::UnixStream::connect(&path).unwrap();
     client.set_read_timeout(Some(SOON)).unwrap();
     let value = "x".repeat(1024 * 1024); // larger than the socket buffer
-    client.write_all(&[encode(&["SET", "a", &value]), encode(&["GET", "a"])].concat()).unwrap();
+    client
+        .write_all(&[encode(&["SET", "a", &value]), encode(&["GET", "a"])].concat())
+        .unwrap();
     let expected = format!("+OK\r\n${}\r\n{value}\r\n", value.len());
     let mut answers = vec![0; expected.len()];
     client.read_exact(&mut answers).unwrap();
@@ -509,9 +667,21 @@ fn bad_input_does_not_affect_other_clients() {
         let answer = client.receive();
         let is_fine = answer == "+PONG" || answer == "+OK";
         assert!(is_fine || answer.starts_with("-ERR"), "{answer}");
-        client.0.set_read_timeout(Some(if closes { SOON } else { Duration::from_millis(50) })).unwrap();
+        client
+            .0
+            .set_read_timeout(Some(if closes {
+                SOON
+            } else {
+                Duration::from_millis(50)
+            }))
+            .unwrap();
         let end = client.0.read(&mut [0]);
-        assert_eq!(matches!(end, Ok(0)), closes, "{}: {end:?}", bad.escape_ascii());
+        assert_eq!(
+            matches!(end, Ok(0)),
+            closes,
+            "{}: {end:?}",
+            bad.escape_ascii()
+        );
         assert_eq!(good.ask(&["SET", "a", "1"]), "+OK");
     }
     // An oversized command is read to its end, and the client can continue.

@@ -19,7 +19,11 @@ impl Redis {
         let port = reserved_port();
         let folder = tempfile::tempdir().unwrap();
         let process = begin(port, &folder);
-        Some(Self { port, process, folder })
+        Some(Self {
+            port,
+            process,
+            folder,
+        })
     }
 
     pub(crate) fn restart(&mut self) {
@@ -76,7 +80,10 @@ fn begin(port: u16, folder: &tempfile::TempDir) -> Child {
         });
     let begun = Instant::now();
     while TcpStream::connect(("127.0.0.1", port.parse().unwrap())).is_err() {
-        assert!(begun.elapsed() < crate::SOON, "redis-server does not listen");
+        assert!(
+            begun.elapsed() < crate::SOON,
+            "redis-server does not listen"
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
     process

@@ -1,7 +1,9 @@
 //! Protocol version 3, transactions and subscriptions: the commands that give a connection a state.
 
 use crate::server::Redis;
-use crate::{Client, Endpoint, RedisEndpointOptions, SOON, TIMEOUT, encode, options, server_settings};
+use crate::{
+    Client, Endpoint, RedisEndpointOptions, SOON, TIMEOUT, encode, options, server_settings,
+};
 use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,20 +43,37 @@ const STORY: &str = "1 GET none; 1 HSET h f 1; 1 HGETALL h; 1 SADD s m; 1 SMEMBE
 #[test]
 fn both_protocols_reply_as_a_real_server_does() {
     for version in ["2", "3"] {
-        let (Some(behind), Some(other)) = (Redis::start(), Redis::start()) else { return };
+        let (Some(behind), Some(other)) = (Redis::start(), Redis::start()) else {
+            return;
+        };
         let endpoint = Endpoint::before(&behind);
-        let mut pairs = [[endpoint.client(), endpoint.client()], [direct(&other), direct(&other)]];
+        let mut pairs = [
+            [endpoint.client(), endpoint.client()],
+            [direct(&other), direct(&other)],
+        ];
         for client in pairs.iter_mut().flatten() {
-            assert!(client.ask(&["HELLO", version]).contains(&format!("proto :{version}")));
+            assert!(
+                client
+                    .ask(&["HELLO", version])
+                    .contains(&format!("proto :{version}"))
+            );
         }
         for step in STORY.split([';', '\n']).map(str::trim) {
             let (client, line) = step.split_once(' ').unwrap();
             let [ours, theirs] = pairs.each_mut().map(|pair| {
                 let client = &mut pair[usize::from(client == "2")];
-                if line == "<" { client.receive() } else { client.line(line) }
+                if line == "<" {
+                    client.receive()
+                } else {
+                    client.line(line)
+                }
             });
-            let is_same = ours == theirs || (ours.starts_with("-ERR") && theirs.starts_with("-ERR"));
-            assert!(is_same, "version {version}, {step}: {ours} instead of {theirs}");
+            let is_same =
+                ours == theirs || (ours.starts_with("-ERR") && theirs.starts_with("-ERR"));
+            assert!(
+                is_same,
+                "version {version}, {step}: {ours} instead of {theirs}"
+            );
         }
     }
 }
@@ -73,21 +92,39 @@ fn a_change_of_connection_keeps_the_order_of_a_pipeline() {
         &["HELLO", "2"],
         &["INCR", "n"],
     ];
-    client.0.write_all(&lines.map(encode).concat().repeat(50)).unwrap();
-    let counts: Vec<_> = (0..350).map(|_| client.receive()).filter(|reply| reply.starts_with(':')).collect();
-    assert_eq!(counts, (1..=200).map(|n| format!(":{n}")).collect::<Vec<_>>());
+    client
+        .0
+        .write_all(&lines.map(encode).concat().repeat(50))
+        .unwrap();
+    let counts: Vec<_> = (0..350)
+        .map(|_| client.receive())
+        .filter(|reply| reply.starts_with(':'))
+        .collect();
+    assert_eq!(
+        counts,
+        (1..=200).map(|n| format!(":{n}")).collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn a_transaction_runs_once_when_its_replica_is_promoted() {
-    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else { return };
+    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
     let endpoint = Endpoint::before(&old);
     let mut client = endpoint.client();
     assert_eq!(
-        [client.line("MULTI"), client.line("INCR n"), client.line("INCR n")],
+        [
+            client.line("MULTI"),
+            client.line("INCR n"),
+            client.line("INCR n")
+        ],
         ["+OK", "+QUEUED", "+QUEUED"]
     );
-    assert_eq!(direct(&old).line(&format!("REPLICAOF 127.0.0.1 {}", new.port)), "+OK");
+    assert_eq!(
+        direct(&old).line(&format!("REPLICAOF 127.0.0.1 {}", new.port)),
+        "+OK"
+    );
     client.send(&["EXEC"]);
     let (begun, mut watcher) = (Instant::now(), direct(&old));
     while !watcher.line("INFO errorstats").contains("READONLY") {
@@ -100,39 +137,67 @@ fn a_transaction_runs_once_when_its_replica_is_promoted() {
 
 #[test]
 fn a_watch_that_lost_its_server_fails_the_transaction() {
-    let Some(mut redis) = Redis::start() else { return };
+    let Some(mut redis) = Redis::start() else {
+        return;
+    };
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     assert_eq!(client.line("WATCH n"), "+OK");
     redis.kill();
     redis.restart();
-    assert_eq!([client.line("MULTI"), client.line("INCR n"), client.line("EXEC")], ["+OK", "+QUEUED", "*-1"]);
     assert_eq!(
-        [client.line("WATCH n"), client.line("MULTI"), client.line("INCR n"), client.line("EXEC")][3],
+        [
+            client.line("MULTI"),
+            client.line("INCR n"),
+            client.line("EXEC")
+        ],
+        ["+OK", "+QUEUED", "*-1"]
+    );
+    assert_eq!(
+        [
+            client.line("WATCH n"),
+            client.line("MULTI"),
+            client.line("INCR n"),
+            client.line("EXEC")
+        ][3],
         ":1"
     );
     drop(client);
     let (begun, mut watcher) = (Instant::now(), direct(&redis));
-    while watcher.line("CLIENT LIST").matches("twinsite-endpoint").count() != 1 {
+    while watcher
+        .line("CLIENT LIST")
+        .matches("twinsite-endpoint")
+        .count()
+        != 1
+    {
         assert!(begun.elapsed() < SOON, "its own connection stays open");
     }
 }
 
 #[test]
 fn subscriptions_outlive_their_server() {
-    let (Some(mut first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let (Some(mut first), Some(second)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
     let endpoint = Endpoint::with_timeouts(&first, TIMEOUT, TIMEOUT);
     let (mut subscriber, mut publisher) = (endpoint.client(), endpoint.client());
     assert_eq!(subscriber.line("PSUBSCRIBE a*"), "psubscribe a* :1");
     first.kill();
     subscriber.send(&["SUBSCRIBE", "b"]);
-    assert_eq!(publisher.line("PUBLISH a lost"), ":0", "an outage is no error");
+    assert_eq!(
+        publisher.line("PUBLISH a lost"),
+        ":0",
+        "an outage is no error"
+    );
     assert_eq!(subscriber.receive(), "subscribe b :2");
     first.restart();
     publisher.wait_for("PUBLISH b one", ":1");
     assert_eq!(subscriber.receive(), "message b one");
     first.freeze();
-    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    endpoint.route.send_replace(Route::To {
+        server: server_settings(&second),
+        under: None,
+    });
     publisher.wait_for("PUBLISH a two", ":1");
     assert_eq!(subscriber.receive(), "pmessage a* a two");
     drop(subscriber);
@@ -142,7 +207,10 @@ fn subscriptions_outlive_their_server() {
 #[test]
 fn a_forbidden_channel_is_rejected_and_not_kept() {
     let Some(redis) = Redis::start() else { return };
-    assert_eq!(direct(&redis).line("ACL SETUSER default resetchannels &a"), "+OK");
+    assert_eq!(
+        direct(&redis).line("ACL SETUSER default resetchannels &a"),
+        "+OK"
+    );
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     assert_eq!(client.line("SUBSCRIBE a"), "subscribe a :1");
@@ -153,13 +221,24 @@ fn a_forbidden_channel_is_rejected_and_not_kept() {
 #[test]
 fn a_server_that_sentinels_name_is_not_read_while_it_is_a_replica() {
     let Some(redis) = Redis::start() else { return };
-    let Some(primary) = Redis::start() else { return };
-    assert_eq!(direct(&redis).line(&format!("REPLICAOF 127.0.0.1 {}", primary.port)), "+OK");
+    let Some(primary) = Redis::start() else {
+        return;
+    };
+    assert_eq!(
+        direct(&redis).line(&format!("REPLICAOF 127.0.0.1 {}", primary.port)),
+        "+OK"
+    );
     let mut server = Arc::unwrap_or_clone(server_settings(&redis));
     server.must_be_primary = true;
     let endpoint = Endpoint::with(
-        RedisEndpointOptions { timeout: TIMEOUT, ..options() },
-        Route::To { server: Arc::new(server), under: None },
+        RedisEndpointOptions {
+            timeout: TIMEOUT,
+            ..options()
+        },
+        Route::To {
+            server: Arc::new(server),
+            under: None,
+        },
     );
     let mut client = endpoint.client();
     assert!(client.line("GET a").starts_with("-TRYAGAIN"));
@@ -169,14 +248,19 @@ fn a_server_that_sentinels_name_is_not_read_while_it_is_a_replica() {
 
 #[test]
 fn a_script_outlasts_its_server_also_inside_a_transaction() {
-    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
     let endpoint = Endpoint::before(&first);
     let mut client = endpoint.client();
     assert_eq!(client.line("EVAL return(7) 0"), ":7");
     assert!(client.line("EVAL return( 0").starts_with("-ERR"));
     let digest = direct(&first).line("SCRIPT LOAD return(7)");
     direct(&second).line("SET server second");
-    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    endpoint.route.send_replace(Route::To {
+        server: server_settings(&second),
+        under: None,
+    });
     client.wait_for("GET server", "second");
     for line in ["MULTI", &format!("EVALSHA {digest} 0")] {
         client.line(line);
@@ -186,13 +270,22 @@ fn a_script_outlasts_its_server_also_inside_a_transaction() {
 
 #[test]
 fn a_client_whose_script_found_no_room_reconnects_after_a_change() {
-    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
     let endpoint = Endpoint::before(&first);
     let mut client = endpoint.client();
-    let digest = client.ask(&["SCRIPT", "LOAD", &format!("return 7 --{}", "x".repeat(9 << 20))]);
+    let digest = client.ask(&[
+        "SCRIPT",
+        "LOAD",
+        &format!("return 7 --{}", "x".repeat(9 << 20)),
+    ]);
     assert_eq!(client.ask(&["EVALSHA", &digest, "0"]), ":7");
     direct(&second).line("SET server second");
-    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    endpoint.route.send_replace(Route::To {
+        server: server_settings(&second),
+        under: None,
+    });
     client.wait_for("GET server", "second");
     client.send(&["EVALSHA", &digest, "0"]);
     assert_eq!(std::io::Read::read(&mut client.0, &mut [0]).unwrap(), 0);
@@ -205,7 +298,10 @@ fn a_blocked_client_delays_no_other_and_outlasts_the_timeouts() {
     let [mut worker, mut leaver, mut other] = [(); 3].map(|()| endpoint.client());
     let mut wait_for_blocked = |count: u32| {
         let begun = Instant::now();
-        while !other.line("INFO clients").contains(&format!("blocked_clients:{count}")) {
+        while !other
+            .line("INFO clients")
+            .contains(&format!("blocked_clients:{count}"))
+        {
             assert!(begun.elapsed() < SOON, "{count}");
         }
     };
@@ -216,7 +312,10 @@ fn a_blocked_client_delays_no_other_and_outlasts_the_timeouts() {
     wait_for_blocked(2);
     drop(leaver);
     wait_for_blocked(1);
-    assert_eq!(other.line("BLPOP none 2.5"), direct(&redis).line("BLPOP none 0.01"));
+    assert_eq!(
+        other.line("BLPOP none 2.5"),
+        direct(&redis).line("BLPOP none 0.01")
+    );
     other.line("RPUSH jobs one");
     assert!(worker.receive().ends_with("one"));
     assert_eq!(worker.receive(), ":0");
@@ -224,7 +323,9 @@ fn a_blocked_client_delays_no_other_and_outlasts_the_timeouts() {
 
 #[test]
 fn a_change_of_server_repeats_a_blocked_read_and_no_blocked_pop() {
-    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
     let endpoint = Endpoint::before(&first);
     let [mut reader, mut worker] = [(); 2].map(|()| endpoint.client());
     reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "news", "0"]);
@@ -236,8 +337,15 @@ fn a_change_of_server_repeats_a_blocked_read_and_no_blocked_pop() {
     for line in ["XADD news 1-1 text hello", "RPUSH jobs one"] {
         direct(&second).line(line);
     }
-    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    endpoint.route.send_replace(Route::To {
+        server: server_settings(&second),
+        under: None,
+    });
     assert!(reader.receive().ends_with("hello"));
-    assert!(worker.receive().contains("it is unknown whether this was done"));
+    assert!(
+        worker
+            .receive()
+            .contains("it is unknown whether this was done")
+    );
     assert_eq!(worker.line("LLEN jobs"), ":1");
 }

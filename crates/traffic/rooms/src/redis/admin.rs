@@ -68,11 +68,17 @@ impl RedisServerInfo {
         let (mut host, mut port) = (None, None);
         let (mut used, mut uncounted, mut limit) = (0, 0, 0);
         let (mut rewrites, mut rewrite_scheduled, mut rewrite_failed) = (false, false, false);
-        for (key, value) in info.lines().filter_map(|line| line.trim_end().split_once(':')) {
+        for (key, value) in info
+            .lines()
+            .filter_map(|line| line.trim_end().split_once(':'))
+        {
             let number = || value.parse::<u64>().unwrap_or(0);
             let field = |name: &str| {
                 let fields = value.split(',').filter_map(|field| field.split_once('='));
-                fields.into_iter().find(|(known, _)| *known == name).map(|(_, value)| value)
+                fields
+                    .into_iter()
+                    .find(|(known, _)| *known == name)
+                    .map(|(_, value)| value)
             };
             match key {
                 "run_id" => seen.incarnation = id_prefix(value),
@@ -94,7 +100,10 @@ impl RedisServerInfo {
                 "master_link_status" => seen.linked = value == "up",
                 // The value is in whole seconds, or -1 if unknown.
                 "master_last_io_seconds_ago" | "master_link_down_since_seconds" => {
-                    let silence = value.parse().ok().map(|seconds: u64| Duration::from_secs(seconds + 1));
+                    let silence = value
+                        .parse()
+                        .ok()
+                        .map(|seconds: u64| Duration::from_secs(seconds + 1));
                     seen.silence = seen.silence.max(silence);
                 }
                 "master_sync_in_progress" | "loading" => seen.partial |= value != "0",
@@ -103,7 +112,9 @@ impl RedisServerInfo {
                 "min_slaves_good_slaves" => seen.paired = true,
                 "master_failover_state" => seen.hands_over = value != "no-failover",
                 _ if key.starts_with("db") => {
-                    seen.keys += field("keys").and_then(|keys| keys.parse::<u64>().ok()).unwrap_or(0);
+                    seen.keys += field("keys")
+                        .and_then(|keys| keys.parse::<u64>().ok())
+                        .unwrap_or(0);
                 }
                 _ if key.starts_with("slave") && field("state") == Some("online") => {
                     let field = |name| field(name).and_then(|value| value.parse::<u64>().ok());
@@ -119,8 +130,11 @@ impl RedisServerInfo {
             }
         }
         seen.follows = host.zip(port).map(SocketAddr::from);
-        seen.memory_percent =
-            used.saturating_sub(uncounted).saturating_mul(100).checked_div(limit).unwrap_or(0);
+        seen.memory_percent = used
+            .saturating_sub(uncounted)
+            .saturating_mul(100)
+            .checked_div(limit)
+            .unwrap_or(0);
         seen.needs_rewrite =
             seen.persistent && rewrite_failed && !(seen.leads || seen.disk_fails || rewrites);
         // After a full copy, a replica has no file until a rewrite succeeds.
@@ -131,17 +145,29 @@ impl RedisServerInfo {
 }
 
 fn id_prefix(id: &str) -> u64 {
-    id.get(..16).and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or(0)
+    id.get(..16)
+        .and_then(|id| u64::from_str_radix(id, 16).ok())
+        .unwrap_or(0)
 }
 
 fn series(product: &str, version: &str) -> String {
-    let mut numbers = version.split('.').map(|number| number.parse::<u16>().unwrap_or(0));
-    format!("{product} {}.{}", numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    let mut numbers = version
+        .split('.')
+        .map(|number| number.parse::<u16>().unwrap_or(0));
+    format!(
+        "{product} {}.{}",
+        numbers.next().unwrap_or(0),
+        numbers.next().unwrap_or(0)
+    )
 }
 
 /// Returns a warning if the servers, given as node name and version, run different release series.
-pub fn version_warning<'a>(servers: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<String> {
-    let mut known = servers.into_iter().filter(|(_, version)| !version.is_empty());
+pub fn version_warning<'a>(
+    servers: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Option<String> {
+    let mut known = servers
+        .into_iter()
+        .filter(|(_, version)| !version.is_empty());
     let (node, version) = known.next()?;
     let (other, differing) = known.find(|(_, other)| *other != version)?;
     Some(format!(
@@ -175,7 +201,10 @@ impl RedisAdmin {
     /// Sets the response timeout. The default suits a server on the same host.
     #[must_use]
     pub fn with_response_timeout(self, response_timeout: Duration) -> Self {
-        Self { response_timeout, ..self }
+        Self {
+            response_timeout,
+            ..self
+        }
     }
 
     async fn connection(&self) -> Result<MultiplexedConnection, StoreDownReason> {
@@ -187,7 +216,10 @@ impl RedisAdmin {
         Ok(live.insert(opened).connection.clone())
     }
 
-    async fn run_command<T: redis::FromRedisValue>(&self, words: &[&str]) -> Result<T, StoreDownReason> {
+    async fn run_command<T: redis::FromRedisValue>(
+        &self,
+        words: &[&str],
+    ) -> Result<T, StoreDownReason> {
         let mut connection = self.connection().await?;
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
@@ -201,7 +233,9 @@ impl RedisAdmin {
 
     /// Returns the server's status.
     pub async fn inspect(&self) -> Result<RedisServerInfo, StoreDownReason> {
-        Ok(RedisServerInfo::read(&self.run_command::<String>(&["INFO"]).await?))
+        Ok(RedisServerInfo::read(
+            &self.run_command::<String>(&["INFO"]).await?,
+        ))
     }
 
     /// Returns the server's status, and tests whether it would accept a write. Retries a replica's failed rewrite.
@@ -212,7 +246,11 @@ impl RedisAdmin {
         }
         // An empty range passes every check of a write, and has no effect. A replica rejects all writes, but
         // it also rejects `PING` while its disk fails.
-        let words: &[&str] = if seen.leads { &["SETRANGE", "twinsite:probe", "0", ""] } else { &["PING"] };
+        let words: &[&str] = if seen.leads {
+            &["SETRANGE", "twinsite:probe", "0", ""]
+        } else {
+            &["PING"]
+        };
         match self.rejection(words).await?.as_deref() {
             Some("MISCONF") => seen.disk_fails = true,
             Some("OOM") => seen.out_of_memory = true,
@@ -232,8 +270,12 @@ impl RedisAdmin {
         last.take_if(|_| !seen.disk_fails);
         let is_due = seen.needs_rewrite && last.is_none_or(|(at, pause)| now >= at + pause);
         if is_due {
-            *last =
-                Some((now, last.map_or(REWRITE_PAUSE_MIN, |(_, pause)| REWRITE_PAUSE_MAX.min(2 * pause))));
+            *last = Some((
+                now,
+                last.map_or(REWRITE_PAUSE_MIN, |(_, pause)| {
+                    REWRITE_PAUSE_MAX.min(2 * pause)
+                }),
+            ));
         }
         is_due
     }
@@ -241,7 +283,10 @@ impl RedisAdmin {
     /// Runs a command, and returns the error code if the server rejects it.
     async fn rejection(&self, words: &[&str]) -> Result<Option<String>, StoreDownReason> {
         let mut connection = self.connection().await?;
-        let answer = redis::cmd(words[0]).arg(&words[1..]).exec_async(&mut connection).await;
+        let answer = redis::cmd(words[0])
+            .arg(&words[1..])
+            .exec_async(&mut connection)
+            .await;
         let Err(error) = answer else { return Ok(None) };
         if let Some(code) = error.code() {
             return Ok(Some(code.to_owned()));
@@ -254,8 +299,10 @@ impl RedisAdmin {
     pub async fn lead(&self, paired: bool) -> Result<(), StoreDownReason> {
         // Ping every second, because an idle replica sends no acknowledgements and would not count.
         self.set("repl-ping-replica-period", "1").await?;
-        self.set("min-replicas-max-lag", &LAG_MAX.to_string()).await?;
-        self.set("min-replicas-to-write", if paired { "1" } else { "0" }).await?;
+        self.set("min-replicas-max-lag", &LAG_MAX.to_string())
+            .await?;
+        self.set("min-replicas-to-write", if paired { "1" } else { "0" })
+            .await?;
         self.abort_hand_over().await?;
         self.run_command(&["REPLICAOF", "NO", "ONE"]).await
     }
@@ -265,7 +312,12 @@ impl RedisAdmin {
         self.configure_replication().await?;
         self.set("min-replicas-to-write", "0").await?;
         self.abort_hand_over().await?;
-        self.run_command(&["REPLICAOF", &other.ip().to_string(), &other.port().to_string()]).await
+        self.run_command(&[
+            "REPLICAOF",
+            &other.ip().to_string(),
+            &other.port().to_string(),
+        ])
+        .await
     }
 
     /// Makes a replica acknowledge its offset now. A hand-over would otherwise wait up to a second for that.
@@ -277,28 +329,40 @@ impl RedisAdmin {
     /// Swaps roles with the replica as soon as the replica has caught up.
     pub async fn hand_over(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
         self.configure_replication().await?;
-        let (host, port, timeout_ms) =
-            (other.ip().to_string(), other.port().to_string(), HAND_OVER_TIMEOUT.to_string());
-        self.run_command(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &timeout_ms]).await
+        let (host, port, timeout_ms) = (
+            other.ip().to_string(),
+            other.port().to_string(),
+            HAND_OVER_TIMEOUT.to_string(),
+        );
+        self.run_command(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &timeout_ms])
+            .await
     }
 
     /// Aborts a hand-over in progress. With an unresponsive target, the hand-over would otherwise last for
     /// `repl-timeout`, a minute.
     async fn abort_hand_over(&self) -> Result<(), StoreDownReason> {
-        if self.inspect().await?.hands_over { self.run_command(&["FAILOVER", "ABORT"]).await } else { Ok(()) }
+        if self.inspect().await?.hands_over {
+            self.run_command(&["FAILOVER", "ABORT"]).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Configures the server for replication. All servers of a cluster share the same credentials.
     async fn configure_replication(&self) -> Result<(), StoreDownReason> {
         // The primary must know the replica by its address in the specification.
-        self.set("replica-announce-ip", &self.at.ip().to_string()).await?;
-        self.set("replica-announce-port", &self.at.port().to_string()).await?;
+        self.set("replica-announce-ip", &self.at.ip().to_string())
+            .await?;
+        self.set("replica-announce-port", &self.at.port().to_string())
+            .await?;
         // A replica with a full disk would exit, and lose the only other copy. Redis 6 lacks the setting.
-        self.rejection(&["CONFIG", "SET", "replica-ignore-disk-write-errors", "yes"]).await?;
+        self.rejection(&["CONFIG", "SET", "replica-ignore-disk-write-errors", "yes"])
+            .await?;
         let (username, password) = self.server.read_credentials().await?;
         if let Some(password) = password {
             self.set("masterauth", &password).await?;
-            self.set("masteruser", username.as_deref().unwrap_or_default()).await?;
+            self.set("masteruser", username.as_deref().unwrap_or_default())
+                .await?;
         }
         Ok(())
     }
@@ -348,8 +412,10 @@ mod tests {
         };
         assert_eq!(RedisServerInfo::read(info), expected);
         let fails = |role| {
-            RedisServerInfo::read(&format!("aof_enabled:1\naof_last_bgrewrite_status:err\nrole:{role}"))
-                .disk_fails
+            RedisServerInfo::read(&format!(
+                "aof_enabled:1\naof_last_bgrewrite_status:err\nrole:{role}"
+            ))
+            .disk_fails
         };
         assert!(fails("slave") && !fails("master"));
     }
@@ -358,16 +424,29 @@ mod tests {
     #[tokio::test]
     async fn rewrites_back_off_and_spare_primaries_and_full_disks() {
         let server = RedisServer::new("redis://127.0.0.1:1", None).unwrap();
-        let (admin, start) = (RedisAdmin::new(server, ([127, 0, 0, 1], 1).into()), Instant::now());
-        let failed =
-            |more| RedisServerInfo::read(&format!("aof_enabled:1\naof_last_bgrewrite_status:err\n{more}"));
-        for more in ["role:master", "aof_last_write_status:err", "aof_rewrite_in_progress:1", "aof_enabled:0"]
-        {
+        let (admin, start) = (
+            RedisAdmin::new(server, ([127, 0, 0, 1], 1).into()),
+            Instant::now(),
+        );
+        let failed = |more| {
+            RedisServerInfo::read(&format!(
+                "aof_enabled:1\naof_last_bgrewrite_status:err\n{more}"
+            ))
+        };
+        for more in [
+            "role:master",
+            "aof_last_write_status:err",
+            "aof_rewrite_in_progress:1",
+            "aof_enabled:0",
+        ] {
             assert!(!admin.is_rewrite_due(&failed(more), start).await, "{more}");
         }
         let (seen, mut retries) = (failed("aof_rewrite_scheduled:1"), Vec::new());
         for second in 0..200 {
-            if admin.is_rewrite_due(&seen, start + Duration::from_secs(second)).await {
+            if admin
+                .is_rewrite_due(&seen, start + Duration::from_secs(second))
+                .await
+            {
                 retries.push(second);
             }
         }
@@ -377,11 +456,20 @@ mod tests {
     #[test]
     fn only_different_release_series_cause_a_warning() {
         let warning = |other| {
-            let version = |number| RedisServerInfo::read(&format!("redis_version:{number}")).version;
-            version_warning([("gra-1", &*version("7.0.15")), ("old", ""), ("sbg-1", &*version(other))])
+            let version =
+                |number| RedisServerInfo::read(&format!("redis_version:{number}")).version;
+            version_warning([
+                ("gra-1", &*version("7.0.15")),
+                ("old", ""),
+                ("sbg-1", &*version(other)),
+            ])
         };
         assert_eq!(warning("7.0.11"), None);
-        assert!(warning("8.8.0").unwrap().starts_with("gra-1 has Redis 7.0 and sbg-1 has Redis 8.8;"));
+        assert!(
+            warning("8.8.0")
+                .unwrap()
+                .starts_with("gra-1 has Redis 7.0 and sbg-1 has Redis 8.8;")
+        );
     }
 
     #[test]

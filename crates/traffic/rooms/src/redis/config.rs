@@ -25,16 +25,19 @@ pub enum SecretSource {
 impl SecretSource {
     /// Uses the file if one is given, and the environment variable otherwise.
     pub fn file_or_environment(file: Option<&Path>, variable: &str) -> Self {
-        file.map_or_else(|| Self::Environment(variable.to_owned()), |file| Self::File(file.to_owned()))
+        file.map_or_else(
+            || Self::Environment(variable.to_owned()),
+            |file| Self::File(file.to_owned()),
+        )
     }
 
     /// Reads the secret. Fails if a configured file is unusable.
     pub(super) async fn read(&self) -> std::io::Result<Option<String>> {
         match self {
             Self::None => Ok(None),
-            Self::Environment(variable) => {
-                Ok(std::env::var(variable).ok().filter(|secret| !secret.is_empty()))
-            }
+            Self::Environment(variable) => Ok(std::env::var(variable)
+                .ok()
+                .filter(|secret| !secret.is_empty())),
             Self::File(path) => {
                 let mut secret = String::new();
                 tokio::fs::File::open(path)
@@ -43,10 +46,19 @@ impl SecretSource {
                     .read_to_string(&mut secret)
                     .await?;
                 if secret.len() as u64 > SECRET_LENGTH_MAX {
-                    let message = format!("the file is larger than the limit of {SECRET_LENGTH_MAX} bytes");
-                    return Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, message));
+                    let message =
+                        format!("the file is larger than the limit of {SECRET_LENGTH_MAX} bytes");
+                    return Err(std::io::Error::new(
+                        std::io::ErrorKind::FileTooLarge,
+                        message,
+                    ));
                 }
-                Ok(Some(secret.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()))
+                Ok(Some(
+                    secret
+                        .trim_start_matches('\u{feff}')
+                        .trim_end_matches(['\r', '\n'])
+                        .to_owned(),
+                ))
             }
         }
     }
@@ -87,7 +99,9 @@ pub enum RedisConfigError {
     #[error("{}: no certificate found; the file must hold PEM certificates", .0.display())]
     CaFile(PathBuf),
     /// The machine has no certificate authorities and none was named.
-    #[error("`rediss://` needs certificate authorities: this machine has none; name one with `ca_file`")]
+    #[error(
+        "`rediss://` needs certificate authorities: this machine has none; name one with `ca_file`"
+    )]
     NoRoots,
     /// TLS cannot be set up.
     #[error("cannot set up TLS for Redis: {0}")]
@@ -127,21 +141,43 @@ mod tests {
     fn reads_host_port_and_database() {
         let read = config("redis://127.0.0.1:7000/3").unwrap();
         assert_eq!(
-            (read.server.host.as_str(), read.server.port, read.server.database),
+            (
+                read.server.host.as_str(),
+                read.server.port,
+                read.server.database
+            ),
             ("127.0.0.1", 7_000, 3)
         );
         let read = config("redis://[::1]").unwrap();
-        assert_eq!((read.server.host.as_str(), read.server.port, read.server.database), ("::1", 6_379, 0));
+        assert_eq!(
+            (
+                read.server.host.as_str(),
+                read.server.port,
+                read.server.database
+            ),
+            ("::1", 6_379, 0)
+        );
     }
 
     #[test]
     fn rejects_bad_urls_without_echoing_credentials() {
-        for bad in ["redis://:hunter2@h:1", "redis://u:hunter2@h", "redis://h?password=hunter2"] {
+        for bad in [
+            "redis://:hunter2@h:1",
+            "redis://u:hunter2@h",
+            "redis://h?password=hunter2",
+        ] {
             let error = config(bad).err().unwrap();
             assert!(matches!(error, RedisConfigError::CredentialsInUrl));
             assert!(!error.to_string().contains("hunter2"));
         }
-        for bad in ["", "http://h", "redis://", "redis://h:99999", "redis://h/x", "unix:///tmp/s"] {
+        for bad in [
+            "",
+            "http://h",
+            "redis://",
+            "redis://h:99999",
+            "redis://h/x",
+            "unix:///tmp/s",
+        ] {
             assert!(matches!(config(bad), Err(RedisConfigError::Url)), "{bad:?}");
         }
     }
@@ -151,7 +187,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "not pem").unwrap();
         let cluster = ClusterName::new("demo").unwrap();
-        let error = RedisConfig::new(cluster, NodeId(1), "rediss://h:1", Some(file.path())).err().unwrap();
+        let error = RedisConfig::new(cluster, NodeId(1), "rediss://h:1", Some(file.path()))
+            .err()
+            .unwrap();
         assert!(error.to_string().contains(file.path().to_str().unwrap()));
     }
 }

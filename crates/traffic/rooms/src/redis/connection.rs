@@ -12,7 +12,9 @@ use arc_swap::ArcSwapOption;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, ServerErrorKind, Value};
+use redis::{
+    AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, ServerErrorKind, Value,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -46,8 +48,13 @@ impl StoreConnection {
     ) -> BoxFuture<'_, Result<Self, StoreDownReason>> {
         Box::pin(async move {
             let stream = server.connect().await?;
-            let greeting = timeout(server.connect_timeout, Self::handshake(server, stream, response_timeout));
-            greeting.await.unwrap_or(Err(StoreDownReason::ConnectTimeout))
+            let greeting = timeout(
+                server.connect_timeout,
+                Self::handshake(server, stream, response_timeout),
+            );
+            greeting
+                .await
+                .unwrap_or(Err(StoreDownReason::ConnectTimeout))
         })
     }
 
@@ -56,7 +63,9 @@ impl StoreConnection {
         stream: RedisStream,
         response_timeout: Duration,
     ) -> Result<Self, StoreDownReason> {
-        let mut info = RedisConnectionInfo::default().set_db(server.database).set_skip_set_lib_name();
+        let mut info = RedisConnectionInfo::default()
+            .set_db(server.database)
+            .set_skip_set_lib_name();
         let (username, password) = server.read_credentials().await?;
         if let Some(username) = username {
             info = info.set_username(username);
@@ -69,7 +78,10 @@ impl StoreConnection {
             .set_concurrency_limit(COMMANDS_MAX);
         let connected = MultiplexedConnection::new_with_config(&info, stream, options).await;
         let (connection, driver) = connected.map_err(|error| reason(&error))?;
-        Ok(Self { connection, driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
+        Ok(Self {
+            connection,
+            driver: AbortOnDropHandle::new(tokio::spawn(driver)),
+        })
     }
 }
 
@@ -93,7 +105,9 @@ pub(super) struct ConnectionManager {
 
 impl ConnectionManager {
     pub(super) fn new(config: RedisConfig) -> Self {
-        let starting = StoreStatus::Down { why: StoreDownReason::Starting };
+        let starting = StoreStatus::Down {
+            why: StoreDownReason::Starting,
+        };
         Self {
             keys: Keys::new(&config.cluster, config.node),
             scripts: Scripts::new(),
@@ -132,8 +146,11 @@ impl ConnectionManager {
         if offset == i64::MIN {
             return 0;
         }
-        let timeout_ms = i64::try_from(self.config.response_timeout.as_millis()).unwrap_or(i64::MAX / 4);
-        self.uptime_ms().saturating_add(offset).saturating_add(timeout_ms)
+        let timeout_ms =
+            i64::try_from(self.config.response_timeout.as_millis()).unwrap_or(i64::MAX / 4);
+        self.uptime_ms()
+            .saturating_add(offset)
+            .saturating_add(timeout_ms)
     }
 
     /// Records a command's error. Some errors end the connection.
@@ -165,7 +182,9 @@ impl ConnectionManager {
         let mut pause = BACKOFF_MIN;
         loop {
             let begun = Instant::now();
-            let why = match StoreConnection::open(&self.config.server, self.config.response_timeout).await {
+            let why = match StoreConnection::open(&self.config.server, self.config.response_timeout)
+                .await
+            {
                 Ok(live) => self.hold(live).await,
                 Err(why) => why,
             };
@@ -189,7 +208,8 @@ impl ConnectionManager {
         }
         let live = Arc::new(live);
         self.live.store(Some(Arc::clone(&live)));
-        self.incarnations.send_modify(|incarnation| *incarnation += 1);
+        self.incarnations
+            .send_modify(|incarnation| *incarnation += 1);
         self.set_status(Ok(StoreRole::Primary));
         let why = loop {
             let _ = timeout(self.config.beat_interval, self.check_requested.notified()).await;
@@ -201,7 +221,9 @@ impl ConnectionManager {
             }
             match self.heartbeat(&mut beats).await {
                 Ok(false) => {}
-                Ok(true) => self.incarnations.send_modify(|incarnation| *incarnation += 1),
+                Ok(true) => self
+                    .incarnations
+                    .send_modify(|incarnation| *incarnation += 1),
                 Err(why) => break why,
             }
         };
@@ -210,26 +232,44 @@ impl ConnectionManager {
     }
 
     /// Asserts the token and checks that the server accepts writes. Returns whether the server was empty.
-    async fn heartbeat(&self, connection: &mut MultiplexedConnection) -> Result<bool, StoreDownReason> {
+    async fn heartbeat(
+        &self,
+        connection: &mut MultiplexedConnection,
+    ) -> Result<bool, StoreDownReason> {
         let mut call = self.scripts.beat.prepare_invoke();
         self.keys.begin(&mut call);
         call.key(&self.keys.presence);
         // No deadline, because raising the token late is still correct.
-        call.arg(sortable(self.asserted())).arg(0).arg(self.config.node.0).arg(self.audit_entries());
+        call.arg(sortable(self.asserted()))
+            .arg(0)
+            .arg(self.config.node.0)
+            .arg(self.audit_entries());
         call.arg(u64::try_from((self.config.beat_interval * 10).as_millis()).unwrap_or(u64::MAX));
         let before = self.uptime_ms();
-        let answer: Vec<Value> = call.invoke_async(connection).await.map_err(|error| reason(&error))?;
-        let texts: Vec<String> =
-            answer.into_iter().filter_map(|value| redis::from_redis_value(value).ok()).collect();
-        let [word, middle, clock] = texts.as_slice() else { return Err(StoreDownReason::Protocol) };
+        let answer: Vec<Value> = call
+            .invoke_async(connection)
+            .await
+            .map_err(|error| reason(&error))?;
+        let texts: Vec<String> = answer
+            .into_iter()
+            .filter_map(|value| redis::from_redis_value(value).ok())
+            .collect();
+        let [word, middle, clock] = texts.as_slice() else {
+            return Err(StoreDownReason::Protocol);
+        };
         if let Ok(clock) = clock.parse::<i64>() {
-            self.clock_offset.store(clock.saturating_sub(before), Ordering::Relaxed);
+            self.clock_offset
+                .store(clock.saturating_sub(before), Ordering::Relaxed);
         }
         Ok(word == "OK" && middle == "1")
     }
 
     pub(super) fn audit_entries(&self) -> u64 {
-        if self.config.audit { super::AUDIT_ENTRIES } else { 0 }
+        if self.config.audit {
+            super::AUDIT_ENTRIES
+        } else {
+            0
+        }
     }
 }
 
@@ -243,10 +283,18 @@ pub(super) fn reason(error: &RedisError) -> StoreDownReason {
             "NOAUTH" | "WRONGPASS" => return StoreDownReason::Authentication,
             "LOADING" => return StoreDownReason::Loading,
             "READONLY" => return StoreDownReason::ReadOnly,
-            "MOVED" | "ASK" | "CLUSTERDOWN" | "CROSSSLOT" | "TRYAGAIN" => return StoreDownReason::Misrouted,
-            "OOM" | "MISCONF" | "NOPERM" | "NOREPLICAS" | "MASTERDOWN" => return StoreDownReason::Refusing,
+            "MOVED" | "ASK" | "CLUSTERDOWN" | "CROSSSLOT" | "TRYAGAIN" => {
+                return StoreDownReason::Misrouted;
+            }
+            "OOM" | "MISCONF" | "NOPERM" | "NOREPLICAS" | "MASTERDOWN" => {
+                return StoreDownReason::Refusing;
+            }
             // Unauthenticated clients may only send short commands, so Redis rejects a script call with this text.
-            "ERR" if error.detail().is_some_and(|detail| detail.contains("unauthenticated")) => {
+            "ERR"
+                if error
+                    .detail()
+                    .is_some_and(|detail| detail.contains("unauthenticated")) =>
+            {
                 return StoreDownReason::Authentication;
             }
             _ => {}
@@ -256,7 +304,9 @@ pub(super) fn reason(error: &RedisError) -> StoreDownReason {
         ErrorKind::AuthenticationFailed => StoreDownReason::Authentication,
         ErrorKind::Server(ServerErrorKind::BusyLoading) => StoreDownReason::Loading,
         ErrorKind::Server(ServerErrorKind::ReadOnly) => StoreDownReason::ReadOnly,
-        ErrorKind::Server(ServerErrorKind::NoPerm | ServerErrorKind::MasterDown) => StoreDownReason::Refusing,
+        ErrorKind::Server(ServerErrorKind::NoPerm | ServerErrorKind::MasterDown) => {
+            StoreDownReason::Refusing
+        }
         ErrorKind::Io => StoreDownReason::Closed,
         _ if error.is_connection_dropped() => StoreDownReason::Closed,
         _ => StoreDownReason::Protocol,

@@ -129,6 +129,11 @@ pub(super) struct Scripts {
 impl Scripts {
     pub(super) fn new() -> Self {
         let script = |body: &str| Script::new(&format!("{BEGIN}{body}"));
-        Self { place: script(PLACE), keep: script(KEEP), beat: script(BEAT), replace: script(REPLACE) }
+        Self {
+            place: script(PLACE),
+            keep: script(KEEP),
+            beat: script(BEAT),
+            replace: script(REPLACE),
+        }
     }
 }

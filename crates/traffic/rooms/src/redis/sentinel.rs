@@ -10,8 +10,12 @@ use std::time::Duration;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the primary's address that most responding Sentinels report. The error has each Sentinel's problem.
-pub async fn primary_by_sentinels(sentinels: &[RedisServer], name: &str) -> Result<(String, u16), String> {
-    let answers = futures_util::future::join_all(sentinels.iter().map(|sentinel| ask(sentinel, name))).await;
+pub async fn primary_by_sentinels(
+    sentinels: &[RedisServer],
+    name: &str,
+) -> Result<(String, u16), String> {
+    let answers =
+        futures_util::future::join_all(sentinels.iter().map(|sentinel| ask(sentinel, name))).await;
     let (mut votes, mut problems) = (BTreeMap::<_, usize>::new(), Vec::new());
     for (sentinel, answer) in sentinels.iter().zip(answers) {
         match answer {

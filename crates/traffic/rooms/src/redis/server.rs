@@ -63,13 +63,18 @@ impl RedisServer {
             return Err(RedisConfigError::CredentialsInUrl);
         }
         // The library's error may quote the URL, so it is replaced.
-        let info = url.into_connection_info().map_err(|_| RedisConfigError::Url)?;
+        let info = url
+            .into_connection_info()
+            .map_err(|_| RedisConfigError::Url)?;
         let (host, port, secured) = match info.addr() {
             ConnectionAddr::Tcp(host, port) => (host.clone(), *port, false),
             ConnectionAddr::TcpTls { host, port, .. } => (host.clone(), *port, true),
             _ => return Err(RedisConfigError::Url),
         };
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let host = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
         let tls = if secured {
             let name = ServerName::try_from(host.clone()).map_err(|_| RedisConfigError::Url)?;
             Some((Arc::new(client_config(ca_file)?), name))
@@ -97,8 +102,14 @@ impl RedisServer {
     pub async fn connect(&self) -> Result<RedisStream, StoreDownReason> {
         let limit = self.connect_timeout;
         let (host, port) = (&self.host, self.port);
-        let name = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let addresses = resolve(&name, limit).await.map_err(|_| StoreDownReason::Resolve)?;
+        let name = if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        };
+        let addresses = resolve(&name, limit)
+            .await
+            .map_err(|_| StoreDownReason::Resolve)?;
         let mut why = StoreDownReason::Resolve;
         for address in addresses {
             match timeout(limit, self.connect_to(self.dial.resolve(address))).await {
@@ -112,22 +123,42 @@ impl RedisServer {
     }
 
     async fn connect_to(&self, address: SocketAddr) -> Result<RedisStream, StoreDownReason> {
-        let stream = TcpStream::connect(address).await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::ConnectionRefused => StoreDownReason::Refused,
-            std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
-            _ => StoreDownReason::Closed,
-        })?;
+        let stream = TcpStream::connect(address)
+            .await
+            .map_err(|error| match error.kind() {
+                std::io::ErrorKind::ConnectionRefused => StoreDownReason::Refused,
+                std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
+                _ => StoreDownReason::Closed,
+            })?;
         // Commands are small and each waits for its answer.
         let _ = stream.set_nodelay(true);
-        let Some((tls, name)) = &self.tls else { return Ok(Either::Left(stream)) };
-        let secured = TlsConnector::from(Arc::clone(tls)).connect(name.clone(), stream).await;
-        Ok(Either::Right(Box::new(secured.map_err(|_| StoreDownReason::Tls)?)))
+        let Some((tls, name)) = &self.tls else {
+            return Ok(Either::Left(stream));
+        };
+        let secured = TlsConnector::from(Arc::clone(tls))
+            .connect(name.clone(), stream)
+            .await;
+        Ok(Either::Right(Box::new(
+            secured.map_err(|_| StoreDownReason::Tls)?,
+        )))
     }
 
     /// Reads the current user name and password.
-    pub async fn read_credentials(&self) -> Result<(Option<String>, Option<String>), StoreDownReason> {
-        let username = self.credentials.username.read().await.map_err(|_| StoreDownReason::Authentication)?;
-        let password = self.credentials.password.read().await.map_err(|_| StoreDownReason::Authentication)?;
+    pub async fn read_credentials(
+        &self,
+    ) -> Result<(Option<String>, Option<String>), StoreDownReason> {
+        let username = self
+            .credentials
+            .username
+            .read()
+            .await
+            .map_err(|_| StoreDownReason::Authentication)?;
+        let password = self
+            .credentials
+            .password
+            .read()
+            .await
+            .map_err(|_| StoreDownReason::Authentication)?;
         Ok((username, password))
     }
 }

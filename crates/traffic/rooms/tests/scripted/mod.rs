@@ -8,8 +8,9 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
 use twinsite_rooms::{
-    BoxFuture, Gossip, LoadCursor, NodeConnections, PeerGossip, PeersAnswer, PinPage, PinStore, PinUpdate,
-    PlaceRequest, Placement, RoomPin, StoreDownReason, StoreError, StoreRole, StoreStatus,
+    BoxFuture, Gossip, LoadCursor, NodeConnections, PeerGossip, PeersAnswer, PinPage, PinStore,
+    PinUpdate, PlaceRequest, Placement, RoomPin, StoreDownReason, StoreError, StoreRole,
+    StoreStatus,
 };
 
 pub(crate) fn room(number: u8) -> RoomKey {
@@ -21,7 +22,11 @@ pub(crate) fn name(upstream: &str) -> UpstreamName {
 }
 
 pub(crate) fn pin(upstream: &str, version: u64) -> RoomPin {
-    RoomPin { upstream: name(upstream), version, token: Token::new(1, 1) }
+    RoomPin {
+        upstream: name(upstream),
+        version,
+        token: Token::new(1, 1),
+    }
 }
 
 /// How the store behaves.
@@ -56,9 +61,13 @@ pub(crate) struct ScriptedStore {
 impl ScriptedStore {
     pub(crate) fn new(script: Script) -> Self {
         let status = if script.away {
-            StoreStatus::Down { why: StoreDownReason::Refused }
+            StoreStatus::Down {
+                why: StoreDownReason::Refused,
+            }
         } else {
-            StoreStatus::Up { role: StoreRole::Primary }
+            StoreStatus::Up {
+                role: StoreRole::Primary,
+            }
         };
         Self {
             script,
@@ -96,11 +105,17 @@ impl PinStore for ScriptedStore {
         noted.requests.push(request.clone());
         let known = noted.pins.get(&request.room).cloned();
         let answer = match known {
-            Some(pin) if Some(&pin.upstream) != request.replace.as_ref() => Placement::At { pin, new: false },
+            Some(pin) if Some(&pin.upstream) != request.replace.as_ref() => {
+                Placement::At { pin, new: false }
+            }
             None if self.script.young && !request.peers_asked => Placement::AskPeersFirst,
             known => {
                 let version = known.map_or(100, |known| known.version) + 1;
-                let pin = RoomPin { upstream: request.proposal, version, token: request.token };
+                let pin = RoomPin {
+                    upstream: request.proposal,
+                    version,
+                    token: request.token,
+                };
                 noted.pins.insert(request.room, pin.clone());
                 Placement::At { pin, new: true }
             }
@@ -119,7 +134,9 @@ impl PinStore for ScriptedStore {
         _token: Token,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
-        self.noted().kept.extend(pins.iter().map(|update| (update.clone(), ttl)));
+        self.noted()
+            .kept
+            .extend(pins.iter().map(|update| (update.clone(), ttl)));
         Box::pin(async move {
             sleep(self.script.keep_takes).await;
             Ok(pins.into_iter().map(|update| update.pin).collect())
@@ -134,7 +151,10 @@ impl PinStore for ScriptedStore {
         let next = (!last).then_some(LoadCursor(from.0 + 1));
         let answer = match self.script.pages.get(step) {
             None => Ok(PinPage::default()),
-            Some(Ok(pins)) => Ok(PinPage { pins: pins.clone(), next }),
+            Some(Ok(pins)) => Ok(PinPage {
+                pins: pins.clone(),
+                next,
+            }),
             Some(Err(())) => Err(StoreError::Away(StoreDownReason::Closed)),
         };
         Box::pin(async move { answer })
@@ -189,7 +209,11 @@ impl ScriptedPeers {
 
     /// Returns all pins that were broadcast.
     pub(crate) fn broadcast_pins(&self) -> Vec<PinUpdate> {
-        self.broadcasts.lock().iter().flat_map(|gossip| gossip.pins.clone()).collect()
+        self.broadcasts
+            .lock()
+            .iter()
+            .flat_map(|gossip| gossip.pins.clone())
+            .collect()
     }
 }
 

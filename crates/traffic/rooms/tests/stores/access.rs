@@ -32,17 +32,26 @@ fn written(folder: &Path, name: &str, text: &str) -> PathBuf {
 
 async fn places(store: &dyn PinStore) {
     let answer = store.place(place_request(1, "one", Token::new(1, 1))).await;
-    assert!(matches!(&answer, Ok(Placement::At { pin, .. }) if pin.upstream == name("one")), "{answer:?}");
+    assert!(
+        matches!(&answer, Ok(Placement::At { pin, .. }) if pin.upstream == name("one")),
+        "{answer:?}"
+    );
 }
 
 async fn refused(store: &dyn PinStore, wanted: StoreDownReason) {
-    status(store, |status| matches!(status, StoreStatus::Down { why, .. } if *why == wanted)).await;
+    status(
+        store,
+        |status| matches!(status, StoreStatus::Down { why, .. } if *why == wanted),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn credentials_come_from_files_and_a_changed_one_takes_effect() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(server) = guarded(folder.path()).await else { return };
+    let Some(server) = guarded(folder.path()).await else {
+        return;
+    };
     let username = written(folder.path(), "username", "alice\n");
     let password = written(folder.path(), "password", "wrong\n");
     let mut config = config(&server.url(), None);
@@ -62,7 +71,9 @@ async fn credentials_come_from_files_and_a_changed_one_takes_effect() {
 #[tokio::test]
 async fn a_protected_server_rejects_missing_credentials() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(server) = guarded(folder.path()).await else { return };
+    let Some(server) = guarded(folder.path()).await else {
+        return;
+    };
     let store = RedisStore::start(config(&server.url(), None));
     refused(&store, StoreDownReason::Authentication).await;
 }
@@ -86,10 +97,16 @@ async fn credentials_come_from_the_environment() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let Some(server) = guarded(folder.path()).await else { return };
+    let Some(server) = guarded(folder.path()).await else {
+        return;
+    };
     for password in [PASSWORD, "wrong", ""] {
         let output = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "access::credentials_come_from_the_environment", "--nocapture"])
+            .args([
+                "--exact",
+                "access::credentials_come_from_the_environment",
+                "--nocapture",
+            ])
             .env(INNER, server.port.to_string())
             .env(USERNAME_VARIABLE, "alice")
             .env(PASSWORD_VARIABLE, password)
@@ -97,7 +114,10 @@ async fn credentials_come_from_the_environment() {
             .unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && stdout.contains("1 passed"), "{password:?}: {stdout}{errors}");
+        assert!(
+            output.status.success() && stdout.contains("1 passed"),
+            "{password:?}: {stdout}{errors}"
+        );
     }
 }
 
@@ -123,7 +143,11 @@ impl TestCa {
 }
 
 /// Starts a server with TLS on a second port, with a certificate for these names and addresses.
-async fn secured(folder: &Path, authority: &TestCa, names: Vec<SanType>) -> Option<(RedisServer, u16)> {
+async fn secured(
+    folder: &Path,
+    authority: &TestCa,
+    names: Vec<SanType>,
+) -> Option<(RedisServer, u16)> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();
     params.subject_alt_names = names;
@@ -152,7 +176,9 @@ async fn a_tls_server_is_trusted_only_under_its_ca() {
     let folder = tempfile::tempdir().unwrap();
     let (ours, other) = (TestCa::new(), TestCa::new());
     let here = vec![SanType::IpAddress(Ipv4Addr::LOCALHOST.into())];
-    let Some((_server, port)) = secured(folder.path(), &ours, here).await else { return };
+    let Some((_server, port)) = secured(folder.path(), &ours, here).await else {
+        return;
+    };
     let url = format!("rediss://127.0.0.1:{port}");
 
     let store = RedisStore::start(config(&url, Some(&ours.file(folder.path(), "ours.pem"))));
@@ -169,7 +195,9 @@ async fn a_tls_server_with_the_wrong_name_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let ours = TestCa::new();
     let elsewhere = vec![SanType::DnsName("redis.example.org".try_into().unwrap())];
-    let Some((_server, port)) = secured(folder.path(), &ours, elsewhere).await else { return };
+    let Some((_server, port)) = secured(folder.path(), &ours, elsewhere).await else {
+        return;
+    };
     let ca = ours.file(folder.path(), "ours.pem");
     let store = RedisStore::start(config(&format!("rediss://127.0.0.1:{port}"), Some(&ca)));
     refused(&store, StoreDownReason::Tls).await;
@@ -177,15 +205,25 @@ async fn a_tls_server_with_the_wrong_name_is_rejected() {
 
 #[tokio::test]
 async fn a_server_that_speaks_no_tls_is_refused_in_time() {
-    let Some(server) = RedisServer::start(&[]).await else { return };
+    let Some(server) = RedisServer::start(&[]).await else {
+        return;
+    };
     let folder = tempfile::tempdir().unwrap();
     let ca = TestCa::new().file(folder.path(), "ca.pem");
-    let store = RedisStore::start(config(&format!("rediss://127.0.0.1:{}", server.port), Some(&ca)));
+    let store = RedisStore::start(config(
+        &format!("rediss://127.0.0.1:{}", server.port),
+        Some(&ca),
+    ));
     let wanted = |status: &StoreStatus| {
         matches!(
             status,
-            StoreStatus::Down { why: StoreDownReason::Tls | StoreDownReason::ConnectTimeout, .. }
+            StoreStatus::Down {
+                why: StoreDownReason::Tls | StoreDownReason::ConnectTimeout,
+                ..
+            }
         )
     };
-    tokio::time::timeout(TIMEOUT, status(&store, wanted)).await.unwrap();
+    tokio::time::timeout(TIMEOUT, status(&store, wanted))
+        .await
+        .unwrap();
 }

@@ -5,7 +5,9 @@ use crate::redis_server::{RedisFixture, RedisServer};
 use crate::{ROOM_TTL, eventually, name, place_request, room};
 use std::collections::BTreeSet;
 use twinsite_model::Token;
-use twinsite_rooms::{LoadCursor, PinStore, PinUpdate, PlaceRequest, Placement, RoomPin, StoreError};
+use twinsite_rooms::{
+    LoadCursor, PinStore, PinUpdate, PlaceRequest, Placement, RoomPin, StoreError,
+};
 
 /// A store, with hooks to simulate external events.
 pub(crate) trait StoreUnderTest {
@@ -62,14 +64,30 @@ async fn the_first_place_stands_until_it_is_replaced(bench: &mut impl StoreUnder
     let store = bench.store();
     assert_eq!(store.get(room(1)).await, Ok(None));
     let (first, new) = place(store, place_request(1, "one", token)).await;
-    assert_eq!((&first.upstream, first.token, new), (&name("one"), token, true));
+    assert_eq!(
+        (&first.upstream, first.token, new),
+        (&name("one"), token, true)
+    );
     let (again, new) = place(store, place_request(1, "two", token)).await;
     assert_eq!((again.upstream, new), (name("one"), false), "set if absent");
-    assert_eq!(store.get(room(1)).await.unwrap().unwrap().upstream, name("one"));
+    assert_eq!(
+        store.get(room(1)).await.unwrap().unwrap().upstream,
+        name("one")
+    );
 
-    let elsewhere = PlaceRequest { replace: Some(name("two")), ..place_request(1, "three", token) };
-    assert_eq!(place(store, elsewhere).await.0.upstream, name("one"), "it is not where it may be moved from");
-    let moved = PlaceRequest { replace: Some(name("one")), ..place_request(1, "two", token) };
+    let elsewhere = PlaceRequest {
+        replace: Some(name("two")),
+        ..place_request(1, "three", token)
+    };
+    assert_eq!(
+        place(store, elsewhere).await.0.upstream,
+        name("one"),
+        "it is not where it may be moved from"
+    );
+    let moved = PlaceRequest {
+        replace: Some(name("one")),
+        ..place_request(1, "two", token)
+    };
     let (second, new) = place(store, moved).await;
     assert_eq!((&second.upstream, new), (&name("two"), true));
     assert!(second.outranks(&first), "{second} after {first}");
@@ -79,12 +97,16 @@ async fn one_of_many_concurrent_placements_wins(bench: &mut impl StoreUnderTest)
     let token = bench.raise();
     let store = bench.store();
     let proposals = ["one", "two", "three"].into_iter().cycle().take(48);
-    let all: Vec<_> = proposals.map(|proposal| store.place(place_request(1, proposal, token))).collect();
+    let all: Vec<_> = proposals
+        .map(|proposal| store.place(place_request(1, proposal, token)))
+        .collect();
     let all = futures_util::future::join_all(all).await;
     let mut places = BTreeSet::new();
     let mut chosen = 0;
     for answer in all {
-        let Ok(Placement::At { pin, new }) = answer else { panic!("{answer:?}") };
+        let Ok(Placement::At { pin, new }) = answer else {
+            panic!("{answer:?}")
+        };
         places.insert(pin.upstream);
         chosen += usize::from(new);
     }
@@ -102,18 +124,37 @@ async fn a_stale_writer_writes_nothing(bench: &mut impl StoreUnderTest) {
         Ok(Placement::Stale { seen, known: None }) => assert_eq!(seen, newer),
         other => panic!("{other:?}"),
     }
-    let replace = PlaceRequest { replace: Some(name("one")), ..place_request(1, "two", old) };
+    let replace = PlaceRequest {
+        replace: Some(name("one")),
+        ..place_request(1, "two", old)
+    };
     match store.place(replace).await {
-        Ok(Placement::Stale { seen, known: Some(pin) }) => {
-            assert_eq!((seen, pin.upstream), (newer, name("one")), "reading needs no token");
+        Ok(Placement::Stale {
+            seen,
+            known: Some(pin),
+        }) => {
+            assert_eq!(
+                (seen, pin.upstream),
+                (newer, name("one")),
+                "reading needs no token"
+            );
         }
         other => panic!("{other:?}"),
     }
-    let pin = RoomPin { upstream: name("two"), version: 1, token: old };
-    let kept = store.keep(vec![PinUpdate { room: room(3), pin }], old, ROOM_TTL).await;
+    let pin = RoomPin {
+        upstream: name("two"),
+        version: 1,
+        token: old,
+    };
+    let kept = store
+        .keep(vec![PinUpdate { room: room(3), pin }], old, ROOM_TTL)
+        .await;
     assert_eq!(kept, Err(StoreError::Stale { seen: newer }));
     assert_eq!(store.get(room(3)).await, Ok(None));
-    assert_eq!(store.get(room(1)).await.unwrap().unwrap().upstream, name("one"));
+    assert_eq!(
+        store.get(room(1)).await.unwrap().unwrap().upstream,
+        name("one")
+    );
 }
 
 async fn the_highest_token_is_kept(bench: &mut impl StoreUnderTest) {
@@ -135,7 +176,11 @@ async fn the_token_is_raised_again_in_a_store_that_forgot(bench: &mut impl Store
     bench.store().assert_token(newest);
     place(bench.store(), place_request(1, "one", newest)).await;
     let forgot = bench.forget().await;
-    assert_eq!(forgot, bench.store().incarnations().is_some(), "it reports that it never evicts");
+    assert_eq!(
+        forgot,
+        bench.store().incarnations().is_some(),
+        "it reports that it never evicts"
+    );
     let store = bench.store();
     // The token is raised even though no writer uses the newest token meanwhile.
     let mut number = 10;
@@ -156,14 +201,29 @@ async fn a_refresh_adds_missing_pins_and_keeps_stored_ones(bench: &mut impl Stor
     let store = bench.store();
     let (placed, _) = place(store, place_request(1, "one", token)).await;
     // A provisional pin ranks below every pin in the store.
-    let guessed =
-        |number| PinUpdate { room: room(number), pin: RoomPin { upstream: name("two"), version: 1, token } };
-    let kept = store.keep(vec![guessed(1), guessed(2)], token, ROOM_TTL).await.unwrap();
+    let guessed = |number| PinUpdate {
+        room: room(number),
+        pin: RoomPin {
+            upstream: name("two"),
+            version: 1,
+            token,
+        },
+    };
+    let kept = store
+        .keep(vec![guessed(1), guessed(2)], token, ROOM_TTL)
+        .await
+        .unwrap();
     let places: Vec<_> = kept.iter().map(|pin| pin.upstream.clone()).collect();
     assert_eq!(places, [name("one"), name("two")]);
     assert!(!placed.outranks(&kept[0]), "{placed} before {}", kept[0]);
-    assert_eq!(store.get(room(1)).await.unwrap().unwrap().upstream, name("one"));
-    assert_eq!(store.get(room(2)).await.unwrap().unwrap().upstream, name("two"));
+    assert_eq!(
+        store.get(room(1)).await.unwrap().unwrap().upstream,
+        name("one")
+    );
+    assert_eq!(
+        store.get(room(2)).await.unwrap().unwrap().upstream,
+        name("two")
+    );
 }
 
 /// The store was too slow when the room's instance died. After the store recovers, the room must not move
@@ -172,19 +232,43 @@ async fn a_move_decided_without_the_store_is_written_later(bench: &mut impl Stor
     let token = bench.raise();
     let store = bench.store();
     let (first, _) = place(store, place_request(1, "one", token)).await;
-    let given_up = RoomPin { upstream: name("two"), version: first.version + 1, token };
-    let elsewhere = PinUpdate { room: room(1), pin: given_up.clone() };
+    let given_up = RoomPin {
+        upstream: name("two"),
+        version: first.version + 1,
+        token,
+    };
+    let elsewhere = PinUpdate {
+        room: room(1),
+        pin: given_up.clone(),
+    };
     for number in 2..10 {
         place(store, place_request(number, "one", token)).await;
     }
-    assert!(!store.get(room(1)).await.unwrap().unwrap().outranks(&given_up), "older knowledge seen later");
+    assert!(
+        !store
+            .get(room(1))
+            .await
+            .unwrap()
+            .unwrap()
+            .outranks(&given_up),
+        "older knowledge seen later"
+    );
 
-    let kept = store.keep(vec![elsewhere.clone()], token, ROOM_TTL).await.unwrap();
+    let kept = store
+        .keep(vec![elsewhere.clone()], token, ROOM_TTL)
+        .await
+        .unwrap();
     assert_eq!(kept[0].upstream, name("two"));
     assert!(!given_up.outranks(&kept[0]));
-    assert_eq!(store.get(room(1)).await.unwrap().unwrap().upstream, name("two"));
+    assert_eq!(
+        store.get(room(1)).await.unwrap().unwrap().upstream,
+        name("two")
+    );
 
-    let moved = PlaceRequest { replace: Some(name("two")), ..place_request(1, "three", token) };
+    let moved = PlaceRequest {
+        replace: Some(name("two")),
+        ..place_request(1, "three", token)
+    };
     place(store, moved).await;
     let kept = store.keep(vec![elsewhere], token, ROOM_TTL).await.unwrap();
     assert_eq!(kept[0].upstream, name("three"), "later pins stay");

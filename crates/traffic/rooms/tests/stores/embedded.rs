@@ -76,7 +76,10 @@ impl EmbeddedFixture {
         log.0.lock().1.format = Format::NEWEST;
         let spec = Arc::new(from_toml(SPEC).unwrap());
         assert!(log.apply(Command::ApplySpec { spec }).result.is_ok());
-        Self { store: EmbeddedStore::new(log.clone()), log }
+        Self {
+            store: EmbeddedStore::new(log.clone()),
+            log,
+        }
     }
 }
 

@@ -1,6 +1,10 @@
 //! Contract tests for both stores, and fault tests against a real Redis.
 #![allow(clippy::disallowed_methods, reason = "tests live by the real clock")]
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test's helpers end the test"
+)]
 
 mod access;
 mod admin;
@@ -44,7 +48,9 @@ async fn status(store: &dyn PinStore, wanted: impl FnMut(&StoreStatus) -> bool) 
     let mut status = store.status();
     let last = store.status();
     let reached = timeout(TIMEOUT, status.wait_for(wanted)).await;
-    let Ok(reached) = reached else { panic!("the status stays {:?}", *last.borrow()) };
+    let Ok(reached) = reached else {
+        panic!("the status stays {:?}", *last.borrow())
+    };
     *reached.unwrap()
 }
 

@@ -61,17 +61,35 @@ impl RedisServer {
         // Redis enters the file's `dir` immediately, and only an installed package has that folder.
         let file = file.map(|file| {
             let copy = folder.path().join("redis.conf");
-            std::fs::write(&copy, std::fs::read_to_string(file).unwrap().replace("\ndir ", "\n# dir "))
-                .unwrap();
+            std::fs::write(
+                &copy,
+                std::fs::read_to_string(file)
+                    .unwrap()
+                    .replace("\ndir ", "\n# dir "),
+            )
+            .unwrap();
             copy.display().to_string()
         });
         let mut server = Self::spawn(reserved_port(), folder, file, own(arguments));
-        assert!(server.answers().await, "redis-server does not start: {}", log(server.folder.path()));
+        assert!(
+            server.answers().await,
+            "redis-server does not start: {}",
+            log(server.folder.path())
+        );
         Some(server)
     }
 
-    fn spawn(port: u16, folder: Arc<TempDir>, file: Option<String>, arguments: Vec<String>) -> Self {
-        let log = std::fs::File::options().create(true).append(true).open(folder.path().join("log")).unwrap();
+    fn spawn(
+        port: u16,
+        folder: Arc<TempDir>,
+        file: Option<String>,
+        arguments: Vec<String>,
+    ) -> Self {
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(folder.path().join("log"))
+            .unwrap();
         let process = Command::new("redis-server")
             .args(&file)
             .args(["--bind", "127.0.0.1", "--save", "", "--dir"])
@@ -82,7 +100,13 @@ impl RedisServer {
             .stdout(log)
             .spawn()
             .unwrap();
-        Self { process: Process(process), folder, file, arguments, port }
+        Self {
+            process: Process(process),
+            folder,
+            file,
+            arguments,
+            port,
+        }
     }
 
     async fn answers(&mut self) -> bool {
@@ -91,7 +115,10 @@ impl RedisServer {
             if self.process.0.try_wait().unwrap().is_some() {
                 return false;
             }
-            if tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await.is_ok() {
+            if tokio::net::TcpStream::connect(("127.0.0.1", self.port))
+                .await
+                .is_ok()
+            {
                 return true;
             }
             sleep(Duration::from_millis(10)).await;
@@ -117,7 +144,11 @@ impl RedisServer {
         let mut all = self.arguments.clone();
         all.extend(own(arguments));
         *self = Self::spawn(self.port, Arc::clone(&self.folder), self.file.clone(), all);
-        assert!(self.answers().await, "redis-server does not start again: {}", log(self.folder.path()));
+        assert!(
+            self.answers().await,
+            "redis-server does not start again: {}",
+            log(self.folder.path())
+        );
     }
 
     /// Sends a signal, for example to stop or continue the process.
@@ -125,13 +156,18 @@ impl RedisServer {
         let process = rustix::process::Pid::from_child(&self.process.0);
         rustix::process::kill_process(process, signal).unwrap();
         if signal == rustix::process::Signal::STOP {
-            rustix::process::waitpid(Some(process), rustix::process::WaitOptions::UNTRACED).unwrap();
+            rustix::process::waitpid(Some(process), rustix::process::WaitOptions::UNTRACED)
+                .unwrap();
         }
     }
 
     /// Runs a command and returns the response.
     pub(crate) async fn ask<T: redis::FromRedisValue>(&self, words: &[&str]) -> T {
-        redis::cmd(words[0]).arg(&words[1..]).query_async(&mut self.connect().await).await.unwrap()
+        redis::cmd(words[0])
+            .arg(&words[1..])
+            .query_async(&mut self.connect().await)
+            .await
+            .unwrap()
     }
 
     /// Opens a connection. The client's default timeouts are too short for a busy machine.
@@ -148,7 +184,10 @@ impl RedisServer {
 }
 
 fn own(arguments: &[&str]) -> Vec<String> {
-    arguments.iter().map(|argument| (*argument).to_owned()).collect()
+    arguments
+        .iter()
+        .map(|argument| (*argument).to_owned())
+        .collect()
 }
 
 fn log(folder: &Path) -> String {
@@ -157,7 +196,8 @@ fn log(folder: &Path) -> String {
 
 /// Returns the default store configuration with faster retries, and with periods that outlast a test.
 pub(crate) fn config(url: &str, ca_file: Option<&Path>) -> RedisConfig {
-    let mut config = RedisConfig::new(ClusterName::new("meet").unwrap(), NodeId(1), url, ca_file).unwrap();
+    let mut config =
+        RedisConfig::new(ClusterName::new("meet").unwrap(), NodeId(1), url, ca_file).unwrap();
     (config.response_timeout, config.settle) = (3 * TIMEOUT, 3 * TIMEOUT);
     config.beat_interval = Duration::from_millis(100);
     config.backoff_max = Duration::from_millis(200);
@@ -175,7 +215,11 @@ impl<'a> RedisFixture<'a> {
     pub(crate) async fn start(server: &'a RedisServer) -> Self {
         let store = RedisStore::start(config(&server.url(), None));
         up(&store).await;
-        Self { server, store, epoch: 0 }
+        Self {
+            server,
+            store,
+            epoch: 0,
+        }
     }
 }
 

@@ -56,21 +56,34 @@ const fn millis((seconds, micros): (u64, u64)) -> u64 {
 
 impl Fixture {
     async fn now(&mut self) -> u64 {
-        millis(redis::cmd("TIME").query_async(&mut self.connection).await.unwrap())
+        millis(
+            redis::cmd("TIME")
+                .query_async(&mut self.connection)
+                .await
+                .unwrap(),
+        )
     }
 
     async fn dump(&mut self) -> Data {
         let mut dump = redis::cmd("EVAL");
         dump.arg(DUMP).arg(0).arg(PREFIX);
-        let all: Vec<(String, String, Vec<String>)> = dump.query_async(&mut self.connection).await.unwrap();
+        let all: Vec<(String, String, Vec<String>)> =
+            dump.query_async(&mut self.connection).await.unwrap();
         let mut data = Data::default();
         for (key, until, values) in all {
             let rest = key.strip_prefix(PREFIX).unwrap();
-            let fields = || values.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+            let fields = || {
+                values
+                    .chunks(2)
+                    .map(|pair| (pair[0].clone(), pair[1].clone()))
+            };
             if rest == "token" {
                 assert_eq!(until, "-1", "a fence that expires is none");
                 let fields: BTreeMap<_, _> = fields().collect();
-                data.token = Some((fields["token"].parse().unwrap(), fields["born"].parse().unwrap()));
+                data.token = Some((
+                    fields["token"].parse().unwrap(),
+                    fields["born"].parse().unwrap(),
+                ));
                 continue;
             }
             if rest == "audit-refused" {
@@ -78,12 +91,27 @@ impl Fixture {
             }
             let until = until.parse().unwrap();
             if let Some(room) = rest.strip_prefix("pin:") {
-                let pin = ExpiringValue { value: values[0].parse().unwrap(), until };
+                let pin = ExpiringValue {
+                    value: values[0].parse().unwrap(),
+                    until,
+                };
                 data.pins.insert(room.parse().unwrap(), pin);
             } else if rest.starts_with("node:") {
-                data.presence.insert(key, ExpiringValue { value: values[0].parse().unwrap(), until });
+                data.presence.insert(
+                    key,
+                    ExpiringValue {
+                        value: values[0].parse().unwrap(),
+                        until,
+                    },
+                );
             } else {
-                data.hashes.insert(key, ExpiringValue { value: fields().collect(), until });
+                data.hashes.insert(
+                    key,
+                    ExpiringValue {
+                        value: fields().collect(),
+                        until,
+                    },
+                );
             }
         }
         data
@@ -107,9 +135,21 @@ impl Fixture {
 
     fn some_pin(&mut self, now: u64) -> PinUpdate {
         let room = self.room();
-        let known = self.data.pins.get(&room).map_or(now, |kept| kept.value.version);
-        let version = [1, 2, known.saturating_sub(1), known, known, known + 1, now][self.random.usize(..7)];
-        PinUpdate { room, pin: RoomPin { upstream: self.upstream(), version, token: self.token() } }
+        let known = self
+            .data
+            .pins
+            .get(&room)
+            .map_or(now, |kept| kept.value.version);
+        let version =
+            [1, 2, known.saturating_sub(1), known, known, known + 1, now][self.random.usize(..7)];
+        PinUpdate {
+            room,
+            pin: RoomPin {
+                upstream: self.upstream(),
+                version,
+                token: self.token(),
+            },
+        }
     }
 
     fn call(&mut self, now: u64) -> Call {
@@ -126,24 +166,40 @@ impl Fixture {
             },
             5..8 => {
                 let count = self.random.usize(1..=5);
-                ScriptCommand::Keep { pins: (0..count).map(|_| self.some_pin(now)).collect(), ttl }
+                ScriptCommand::Keep {
+                    pins: (0..count).map(|_| self.some_pin(now)).collect(),
+                    ttl,
+                }
             }
-            8 => ScriptCommand::Beat { key: format!("{PREFIX}node:{}", self.random.u8(..3)), ttl },
+            8 => ScriptCommand::Beat {
+                key: format!("{PREFIX}node:{}", self.random.u8(..3)),
+                ttl,
+            },
             _ => {
-                let entries = (0..self.random.usize(..3)).map(|n| (format!("room:{n}"), n.to_string()));
-                ScriptCommand::Replace { key: format!("{PREFIX}drains"), entries: entries.collect(), ttl }
+                let entries =
+                    (0..self.random.usize(..3)).map(|n| (format!("room:{n}"), n.to_string()));
+                ScriptCommand::Replace {
+                    key: format!("{PREFIX}drains"),
+                    entries: entries.collect(),
+                    ttl,
+                }
             }
         };
-        Call { token: self.token(), not_after, what }
+        Call {
+            token: self.token(),
+            not_after,
+            what,
+        }
     }
 
     /// Sends the command to the real server and returns its response, with the server's times before and after.
     async fn ask(&mut self, call: &Call) -> (u64, Vec<String>, u64) {
         let (script, keys) = match &call.what {
             ScriptCommand::Place { room, .. } => (&self.scripts.place, vec![pin_key(*room)]),
-            ScriptCommand::Keep { pins, .. } => {
-                (&self.scripts.keep, pins.iter().map(|update| pin_key(update.room)).collect())
-            }
+            ScriptCommand::Keep { pins, .. } => (
+                &self.scripts.keep,
+                pins.iter().map(|update| pin_key(update.room)).collect(),
+            ),
             ScriptCommand::Beat { key, .. } => (&self.scripts.beat, vec![key.clone()]),
             ScriptCommand::Replace { key, .. } => (&self.scripts.replace, vec![key.clone()]),
         };
@@ -152,17 +208,35 @@ impl Fixture {
             script.key(format!("{PREFIX}{key}"));
         }
         script.key(keys);
-        script.arg(sortable(call.token)).arg(call.not_after).arg(1).arg(if self.audited { 100 } else { 0 });
+        script
+            .arg(sortable(call.token))
+            .arg(call.not_after)
+            .arg(1)
+            .arg(if self.audited { 100 } else { 0 });
         match &call.what {
-            ScriptCommand::Place { room, proposal, replace, ttl, peers_asked, settle } => {
+            ScriptCommand::Place {
+                room,
+                proposal,
+                replace,
+                ttl,
+                peers_asked,
+                settle,
+            } => {
                 let replace = replace.as_ref().map_or("", UpstreamName::as_str);
-                script.arg(proposal.as_str()).arg(replace).arg(*ttl).arg(u8::from(*peers_asked));
+                script
+                    .arg(proposal.as_str())
+                    .arg(replace)
+                    .arg(*ttl)
+                    .arg(u8::from(*peers_asked));
                 script.arg(*settle).arg(room.to_string());
             }
             ScriptCommand::Keep { pins, ttl } => {
                 script.arg(*ttl);
                 for PinUpdate { pin, .. } in pins {
-                    script.arg(pin.version).arg(sortable(pin.token)).arg(pin.upstream.as_str());
+                    script
+                        .arg(pin.version)
+                        .arg(sortable(pin.token))
+                        .arg(pin.upstream.as_str());
                 }
             }
             ScriptCommand::Beat { ttl, .. } => {
@@ -177,10 +251,17 @@ impl Fixture {
         }
         // In one transaction, the three commands mostly share a millisecond, also on a busy machine.
         let mut timed = redis::pipe();
-        timed.atomic().cmd("TIME").invoke_script(&script).cmd("TIME");
+        timed
+            .atomic()
+            .cmd("TIME")
+            .invoke_script(&script)
+            .cmd("TIME");
         let (before, answer, after): (_, Vec<redis::Value>, _) =
             timed.query_async(&mut self.connection).await.unwrap();
-        let answer = answer.into_iter().map(|value| redis::from_redis_value(value).unwrap()).collect();
+        let answer = answer
+            .into_iter()
+            .map(|value| redis::from_redis_value(value).unwrap())
+            .collect();
         (millis(before), answer, millis(after))
     }
 }
@@ -192,14 +273,18 @@ fn words(answer: Answer) -> Vec<String> {
     match answer {
         Answer::Late => vec![word("LATE")],
         Answer::Stale { seen, known: None } => vec![word("STALE"), sortable(seen)],
-        Answer::Stale { seen, known: Some(pin) } => vec![word("STALE"), sortable(seen), pin.to_string()],
+        Answer::Stale {
+            seen,
+            known: Some(pin),
+        } => vec![word("STALE"), sortable(seen), pin.to_string()],
         Answer::StaleBeat { seen, now } => vec![word("STALE"), sortable(seen), now.to_string()],
         Answer::New(pin) => vec![word("NEW"), pin.to_string()],
         Answer::Kept(pin) => vec![word("KEPT"), pin.to_string()],
         Answer::Ask => vec![word("ASK")],
-        Answer::Confirmed { blank: was, pins } => {
-            [word("OK"), blank(was)].into_iter().chain(pins.iter().map(ToString::to_string)).collect()
-        }
+        Answer::Confirmed { blank: was, pins } => [word("OK"), blank(was)]
+            .into_iter()
+            .chain(pins.iter().map(ToString::to_string))
+            .collect(),
         Answer::Beaten { blank: was, now } => vec![word("OK"), blank(was), now.to_string()],
         Answer::Replaced => vec![word("OK")],
     }
@@ -214,7 +299,9 @@ fn assert_same(model: &Data, real: &Data, seed: u64, step: u32) {
 
 #[tokio::test]
 async fn the_simulations_model_matches_the_scripts() {
-    let Some(server) = RedisServer::start(&[]).await else { return };
+    let Some(server) = RedisServer::start(&[]).await else {
+        return;
+    };
     let mut came: BTreeMap<String, u32> = BTreeMap::new();
     for seed in 1..=if is_strict() { 4 } else { 2 } {
         let mut bench = Fixture {
@@ -225,9 +312,16 @@ async fn the_simulations_model_matches_the_scripts() {
             data: Data::default(),
             base: 0,
         };
-        let _: String = redis::cmd("FLUSHALL").query_async(&mut bench.connection).await.unwrap();
-        for script in [&bench.scripts.place, &bench.scripts.keep, &bench.scripts.beat, &bench.scripts.replace]
-        {
+        let _: String = redis::cmd("FLUSHALL")
+            .query_async(&mut bench.connection)
+            .await
+            .unwrap();
+        for script in [
+            &bench.scripts.place,
+            &bench.scripts.keep,
+            &bench.scripts.beat,
+            &bench.scripts.replace,
+        ] {
             script.load_async(&mut bench.connection).await.unwrap();
         }
         let mut compared = 0;
@@ -236,7 +330,10 @@ async fn the_simulations_model_matches_the_scripts() {
             step += 1;
             assert!(step < COMMANDS_MAX, "only {compared} could be compared");
             if bench.random.u32(..300) == 0 {
-                let _: String = redis::cmd("FLUSHALL").query_async(&mut bench.connection).await.unwrap();
+                let _: String = redis::cmd("FLUSHALL")
+                    .query_async(&mut bench.connection)
+                    .await
+                    .unwrap();
                 bench.data = Data::default();
             }
             bench.base += u64::from(bench.random.u32(..50) == 0);
@@ -257,7 +354,9 @@ async fn the_simulations_model_matches_the_scripts() {
                 expected.push(String::new());
             }
             assert_eq!(expected, answer, "seed {seed}, step {step}: {call:?}");
-            *came.entry(format!("{} {}", kind(&call.what), answer[0])).or_default() += 1;
+            *came
+                .entry(format!("{} {}", kind(&call.what), answer[0]))
+                .or_default() += 1;
             compared += 1;
             if step.is_multiple_of(50) {
                 let mut real = bench.dump().await;
@@ -281,7 +380,10 @@ async fn the_simulations_model_matches_the_scripts() {
         "replace OK",
         "replace STALE",
     ] {
-        assert!(came.contains_key(needed), "{needed} never came up: {came:?}");
+        assert!(
+            came.contains_key(needed),
+            "{needed} never came up: {came:?}"
+        );
     }
 }
 

@@ -79,7 +79,11 @@ impl Firewall {
     /// before the address is unblocked.
     pub(crate) fn establish(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         let (mut firewall, installing) = (Self::open(name, address, interface)?, INSTALLING.lock());
-        let installed = firewall.rule_set.lock().installation(&firewall.name).cloned();
+        let installed = firewall
+            .rule_set
+            .lock()
+            .installation(&firewall.name)
+            .cloned();
         match installed.filter(|it| it.address == address && it.interface == interface) {
             Some(installed) => {
                 drop(installing);
@@ -103,7 +107,8 @@ impl Firewall {
         interface: &str,
         sharing: TableSharing,
     ) -> io::Result<()> {
-        let (mut firewall, _installing) = (Self::open(name, address, interface)?, INSTALLING.lock());
+        let (mut firewall, _installing) =
+            (Self::open(name, address, interface)?, INSTALLING.lock());
         let mut rule_set = firewall.rule_set.lock();
         rule_set.may_share |= sharing == TableSharing::Allowed;
         let has_place = rule_set.may_share || rule_set.has_room_for_own_tables();
@@ -115,7 +120,9 @@ impl Firewall {
     /// Chooses own or shared tables, and creates the rules. A name that has own tables keeps them.
     fn install(&mut self) -> io::Result<()> {
         let rule_set = self.rule_set.lock();
-        let has_own = rule_set.installation(&self.name).is_some_and(|it| !it.is_shared);
+        let has_own = rule_set
+            .installation(&self.name)
+            .is_some_and(|it| !it.is_shared);
         let is_shared = rule_set.may_share && !has_own && !rule_set.has_room_for_own_tables();
         drop(rule_set);
         if is_shared {
@@ -130,7 +137,13 @@ impl Firewall {
         let mut shared = own.clone();
         shared.share_tables();
         // A transaction on a missing table would wait for the kernel.
-        let block = |firewall: &Self| if firewall.exists()? { firewall.block() } else { Ok(()) };
+        let block = |firewall: &Self| {
+            if firewall.exists()? {
+                firewall.block()
+            } else {
+                Ok(())
+            }
+        };
         block(&own).and(block(&shared))
     }
 
@@ -174,7 +187,9 @@ impl Firewall {
                     Ok(unblocked) => return Ok(unblocked == [true]),
                     Err(error) if is_errno(&error, Errno::RESTART) => {}
                     // A table, set or chain is missing.
-                    Err(error) if is_errno(&error, Errno::NOENT) => return Err(UnblockError::Unprotected),
+                    Err(error) if is_errno(&error, Errno::NOENT) => {
+                        return Err(UnblockError::Unprotected);
+                    }
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -187,27 +202,53 @@ impl Firewall {
     }
 
     /// Appends the changes for a window. Returns the deadline that the rules have after the commit.
-    fn append_window(&self, window: UnblockWindow, rule_set: &mut RuleSet, batch: &mut Batch) -> u64 {
+    fn append_window(
+        &self,
+        window: UnblockWindow,
+        rule_set: &mut RuleSet,
+        batch: &mut Batch,
+    ) -> u64 {
         match window.timeout {
             Some(UNBLOCK_WINDOW_MAX) => batch.append(&self.usual_window),
             timeout => batch.append(&self.element_changes(timeout)),
         }
         let sufficient = window.deadline_min.saturating_sub(2 * DEADLINE_MARGIN)..=window.deadline;
-        rule_set.deadlines.remove(&self.key).filter(|written| sufficient.contains(written)).unwrap_or_else(
-            || {
+        rule_set
+            .deadlines
+            .remove(&self.key)
+            .filter(|written| sufficient.contains(written))
+            .unwrap_or_else(|| {
                 let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
-                let replace = |table| [self.no_rules(table, DEADLINE), self.deadline(table, deadline)];
-                batch.append(&self.tables.iter().flat_map(replace).collect::<Vec<_>>().into());
+                let replace = |table| {
+                    [
+                        self.no_rules(table, DEADLINE),
+                        self.deadline(table, deadline),
+                    ]
+                };
+                batch.append(
+                    &self
+                        .tables
+                        .iter()
+                        .flat_map(replace)
+                        .collect::<Vec<_>>()
+                        .into(),
+                );
                 deadline
-            },
-        )
+            })
     }
 
     fn element_changes(&self, timeout: Option<Duration>) -> Batch {
         let replace = |table: &Table| {
-            [self.no_elements(table), (table.family, self.element(table, timeout), NLM_F_CREATE)]
+            [
+                self.no_elements(table),
+                (table.family, self.element(table, timeout), NLM_F_CREATE),
+            ]
         };
-        self.tables.iter().flat_map(replace).collect::<Vec<_>>().into()
+        self.tables
+            .iter()
+            .flat_map(replace)
+            .collect::<Vec<_>>()
+            .into()
     }
 
     /// Checks that the rules are complete, and records the period in which they were.
@@ -250,13 +291,19 @@ impl Firewall {
             RuleAttribute::Table(self.table_name(table)),
             RuleAttribute::Chain(self.placement.object(chain)),
         ];
-        (table.family, NfTablesMessage::DeleteRule(RuleMessage { attributes }), 0)
+        (
+            table.family,
+            NfTablesMessage::DeleteRule(RuleMessage { attributes }),
+            0,
+        )
     }
 
     fn no_elements(&self, table: &Table) -> Change {
         (
             table.family,
-            NfTablesMessage::DeleteSetElement(SetElementMessage { attributes: self.set_named(table) }),
+            NfTablesMessage::DeleteSetElement(SetElementMessage {
+                attributes: self.set_named(table),
+            }),
             0,
         )
     }
@@ -270,7 +317,11 @@ impl Firewall {
 
     /// Whether the rules also drop raw frames sent by programs.
     pub(crate) fn blocks_raw_frames(&self) -> bool {
-        self.address.is_ipv6() || self.tables.iter().any(|table| table.family == NetfilterProtoFamily::NetDev)
+        self.address.is_ipv6()
+            || self
+                .tables
+                .iter()
+                .any(|table| table.family == NetfilterProtoFamily::NetDev)
     }
 
     /// A rule's name plus the address, so that rules for another address do not match.
@@ -290,26 +341,40 @@ impl Firewall {
     }
 
     fn element(&self, table: &Table, timeout: Option<Duration>) -> NfTablesMessage {
-        let mut element = vec![SetElementAttribute::Key(DataAttribute::Value(table.key.clone()))];
+        let mut element = vec![SetElementAttribute::Key(DataAttribute::Value(
+            table.key.clone(),
+        ))];
         element.extend(timeout.map(|timeout| {
             // A timeout of zero would mean no timeout.
-            SetElementAttribute::Timeout(u64::try_from(timeout.as_millis()).unwrap_or_default().max(1))
+            SetElementAttribute::Timeout(
+                u64::try_from(timeout.as_millis())
+                    .unwrap_or_default()
+                    .max(1),
+            )
         }));
         let mut attributes = self.set_named(table);
-        attributes.push(SetElementList::Elements(vec![ListAttribute::Element(element)]));
+        attributes.push(SetElementList::Elements(vec![ListAttribute::Element(
+            element,
+        )]));
         NfTablesMessage::NewSetElement(SetElementMessage { attributes })
     }
 
     fn rule(&self, table: &Table, rule: &Rule) -> Change {
-        let expressions =
-            rule.expressions.iter().map(|it| ListAttribute::from(self.placement.resolve(it.clone())));
+        let expressions = rule
+            .expressions
+            .iter()
+            .map(|it| ListAttribute::from(self.placement.resolve(it.clone())));
         let attributes = vec![
             RuleAttribute::Table(self.table_name(table)),
             RuleAttribute::Chain(self.placement.object(rule.chain)),
             RuleAttribute::Expressions(expressions.collect()),
             RuleAttribute::UserData(self.comment(rule)),
         ];
-        (table.family, NfTablesMessage::NewRule(RuleMessage { attributes }), NLM_F_CREATE | NLM_F_APPEND)
+        (
+            table.family,
+            NfTablesMessage::NewRule(RuleMessage { attributes }),
+            NLM_F_CREATE | NLM_F_APPEND,
+        )
     }
 }
 
@@ -317,10 +382,14 @@ impl Firewall {
 /// finds the cause of a failure.
 pub(crate) fn unblock_together(addresses: &[(&Firewall, WindowSource<'_>)]) -> Vec<bool> {
     let mut unblocked = Vec::new();
-    for of_namespace in addresses.chunk_by(|one, other| Arc::ptr_eq(&one.0.rule_set, &other.0.rule_set)) {
+    for of_namespace in
+        addresses.chunk_by(|one, other| Arc::ptr_eq(&one.0.rule_set, &other.0.rule_set))
+    {
         let mut rule_set = of_namespace[0].0.rule_set.lock();
         for part in of_namespace.chunks(TRANSACTION_ADDRESSES_MAX) {
-            unblocked.extend(write_windows(&mut rule_set, part).unwrap_or_else(|_| vec![false; part.len()]));
+            unblocked.extend(
+                write_windows(&mut rule_set, part).unwrap_or_else(|_| vec![false; part.len()]),
+            );
         }
     }
     unblocked
@@ -333,10 +402,15 @@ fn write_windows(
 ) -> io::Result<Vec<bool>> {
     let (mut batch, mut deadlines, mut unblocked) = (Batch::default(), Vec::new(), Vec::new());
     for (firewall, window) in addresses {
-        let window = (firewall.verified == Some(rule_set.period())).then(window).flatten();
+        let window = (firewall.verified == Some(rule_set.period()))
+            .then(window)
+            .flatten();
         unblocked.push(window.is_some());
         if let Some(window) = window {
-            deadlines.push((firewall.key.clone(), firewall.append_window(window, rule_set, &mut batch)));
+            deadlines.push((
+                firewall.key.clone(),
+                firewall.append_window(window, rule_set, &mut batch),
+            ));
         }
     }
     // An empty transaction would keep the kernel's generation.

@@ -137,8 +137,14 @@ impl FirewallRefresher {
             announcing: None,
             is_removed: true,
         };
-        thread::Builder::new().name("floating-ip".to_owned()).spawn(move || worker.run(&given))?;
-        Ok(Self { orders, link, shared })
+        thread::Builder::new()
+            .name("floating-ip".to_owned())
+            .spawn(move || worker.run(&given))?;
+        Ok(Self {
+            orders,
+            link,
+            shared,
+        })
     }
 
     pub(crate) async fn prepare(&self, lease: Lease) -> io::Result<()> {
@@ -307,18 +313,32 @@ impl Worker {
         }
         let interface = self.presence.lock().guard()?;
         let link = self.presence.lock().link_watch();
-        self.holding = Some(ActiveLease { lease: lease.clone(), unblocked_at: Instant::now() });
+        self.holding = Some(ActiveLease {
+            lease: lease.clone(),
+            unblocked_at: Instant::now(),
+        });
         self.join_group(&lease);
         let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
         let (earlier, token) = (Arc::clone(&self.earlier), lease.token());
         let orphans = Arc::new(move || earlier(token));
-        let (shared, noted, ip) = (Arc::clone(&self.shared), Arc::clone(&self.shared), self.place.address);
+        let (shared, noted, ip) = (
+            Arc::clone(&self.shared),
+            Arc::clone(&self.shared),
+            self.place.address,
+        );
         let holding = self.shared.reset_conflict();
-        let is_unblocked = move || lease.holds().then(|| shared.unblocked.load(Ordering::Acquire));
-        let announcing = thread::Builder::new().name("announcements".to_owned()).spawn(move || {
-            announcing
-                .run(is_unblocked, orphans, |foreign_host| noted.record_conflict(holding, foreign_host, ip));
-        })?;
+        let is_unblocked = move || {
+            lease
+                .holds()
+                .then(|| shared.unblocked.load(Ordering::Acquire))
+        };
+        let announcing = thread::Builder::new()
+            .name("announcements".to_owned())
+            .spawn(move || {
+                announcing.run(is_unblocked, orphans, |foreign_host| {
+                    noted.record_conflict(holding, foreign_host, ip)
+                });
+            })?;
         self.announcing = Some(announcing);
         Ok(())
     }
@@ -337,7 +357,9 @@ impl Worker {
             }
             unblocked => unblocked,
         };
-        self.shared.unblocked.store(matches!(unblocked, Ok(true)), Ordering::Release);
+        self.shared
+            .unblocked
+            .store(matches!(unblocked, Ok(true)), Ordering::Release);
         let unblocked = unblocked.map_err(io::Error::other)?;
         self.set_error(ErrorSource::Unblock, None);
         Ok(unblocked)
@@ -359,10 +381,16 @@ impl Worker {
 
     /// Refreshes the window, or blocks the address permanently once the lease has expired.
     fn refresh(&mut self) {
-        let Some(holding) = &mut self.holding else { return };
+        let Some(holding) = &mut self.holding else {
+            return;
+        };
         holding.unblocked_at = Instant::now();
         let lease = holding.lease.clone();
-        let unblocked = if lease.holds() { self.unblock_once(&lease) } else { self.block().map(|()| false) };
+        let unblocked = if lease.holds() {
+            self.unblock_once(&lease)
+        } else {
+            self.block().map(|()| false)
+        };
         match unblocked {
             Ok(true) => self.join_group(&lease),
             Ok(false) => {}
@@ -372,13 +400,27 @@ impl Worker {
 
     /// Leaves the next refreshes to the group. This thread keeps them if the group cannot start.
     fn join_group(&mut self, lease: &Lease) {
-        let (lease, layers, guarded) = (lease.clone(), self.layers, Arc::clone(&self.shared.guarded));
-        let window = Box::new(move || layers.window(&lease).filter(|_| guarded.load(Ordering::Acquire)));
+        let (lease, layers, guarded) =
+            (lease.clone(), self.layers, Arc::clone(&self.shared.guarded));
+        let window = Box::new(move || {
+            layers
+                .window(&lease)
+                .filter(|_| guarded.load(Ordering::Acquire))
+        });
         let orders = Weak::clone(&self.orders);
-        let on_return =
-            Box::new(move || drop(orders.upgrade().map(|orders| orders.send(WorkerCommand::Refresh))));
-        self.membership =
-            refresh_group::join(Member { firewall: self.firewall.clone(), window, on_return }).ok();
+        let on_return = Box::new(move || {
+            drop(
+                orders
+                    .upgrade()
+                    .map(|orders| orders.send(WorkerCommand::Refresh)),
+            )
+        });
+        self.membership = refresh_group::join(Member {
+            firewall: self.firewall.clone(),
+            window,
+            on_return,
+        })
+        .ok();
     }
 
     /// Blocks the address with the rules, and takes it off the interface. The rules are no longer verified, so a
@@ -396,7 +438,10 @@ impl Worker {
         if let Some(announcing) = &self.announcing {
             announcing.thread().unpark();
         }
-        let blocked = self.firewall.block().and_then(|()| self.firewall.is_complete());
+        let blocked = self
+            .firewall
+            .block()
+            .and_then(|()| self.firewall.is_complete());
         if held.is_some() {
             stale_sockets::discard_lists();
         }
@@ -420,7 +465,11 @@ impl Worker {
         let blocked = self.block();
         self.presence.lock().clear()?;
         blocked?;
-        if let Some(announcing) = self.announcing.take().filter(|_| !self.firewall.blocks_raw_frames()) {
+        if let Some(announcing) = self
+            .announcing
+            .take()
+            .filter(|_| !self.firewall.blocks_raw_frames())
+        {
             // Without the egress rule, only the announcer's own lease check stops its next frame.
             drop(announcing.join());
         }
@@ -447,7 +496,10 @@ impl RefresherState {
     /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
     fn reset_conflict(&self) -> u64 {
         let mut conflict = self.conflict();
-        *conflict = AddressConflict { holding: conflict.holding + 1, known: None };
+        *conflict = AddressConflict {
+            holding: conflict.holding + 1,
+            known: None,
+        };
         conflict.holding
     }
 

@@ -35,32 +35,50 @@ pub(crate) struct Layers {
 }
 
 impl Layers {
-    pub(crate) const ALL: Self = Self { element: true, deadline: true, lifetime: true };
+    pub(crate) const ALL: Self = Self {
+        element: true,
+        deadline: true,
+        lifetime: true,
+    };
 
     pub(crate) fn only(layers: &[Layer]) -> Self {
         let has = |layer| layers.contains(&layer);
-        Self { element: has(Layer::Element), deadline: has(Layer::Deadline), lifetime: has(Layer::Lifetime) }
+        Self {
+            element: has(Layer::Element),
+            deadline: has(Layer::Deadline),
+            lifetime: has(Layer::Lifetime),
+        }
     }
 
     /// Returns the window for which the address may be unblocked now; `None` if the lease has expired or is about to.
     pub(crate) fn window(self, lease: &Lease) -> Option<UnblockWindow> {
         // Read the wall clock first, so that a stall between the two reads makes the deadline earlier.
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let wall = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let rest = remaining(lease);
         let after = |time: Duration| {
-            u64::try_from((wall + time).as_nanos()).ok().filter(|_| self.deadline).unwrap_or(NEVER)
+            u64::try_from((wall + time).as_nanos())
+                .ok()
+                .filter(|_| self.deadline)
+                .unwrap_or(NEVER)
         };
         (rest >= LAST).then(|| UnblockWindow {
             timeout: self.element.then_some(rest.min(UNBLOCK_WINDOW_MAX)),
             deadline: after(rest),
-            deadline_min: after(if self.element { rest.min(UNBLOCK_WINDOW_MAX) } else { rest }),
+            deadline_min: after(if self.element {
+                rest.min(UNBLOCK_WINDOW_MAX)
+            } else {
+                rest
+            }),
         })
     }
 
     /// Returns the longest lifetime, in seconds, with which the address is gone before the lease ends; `None` for an
     /// infinite one. A short rest gets the kernel's minimum of one second, so that the whole lease can be used.
     pub(crate) fn lifetime(self, rest: Duration) -> Option<u32> {
-        let seconds = u32::try_from(rest.saturating_sub(EXPIRY_DELAY_MAX).as_secs()).unwrap_or(u32::MAX);
+        let seconds =
+            u32::try_from(rest.saturating_sub(EXPIRY_DELAY_MAX).as_secs()).unwrap_or(u32::MAX);
         self.lifetime.then_some(seconds.clamp(1, LIFETIME_MAX))
     }
 }
@@ -78,7 +96,11 @@ pub(crate) struct UnblockWindow {
 
 /// Returns the remaining time of a lease.
 pub(crate) fn remaining(lease: &Lease) -> Duration {
-    if lease.holds() { lease.until().since(boot_now()) } else { Duration::ZERO }
+    if lease.holds() {
+        lease.until().since(boot_now())
+    } else {
+        Duration::ZERO
+    }
 }
 
 #[cfg(test)]
@@ -90,16 +112,29 @@ mod tests {
     #[test]
     fn a_late_expiry_still_precedes_the_end_of_the_lease() {
         let lifetime = |millis| Layers::ALL.lifetime(Duration::from_millis(millis)).unwrap();
-        assert_eq!([20, 300, 2_100, 3_000, 3_100, 6_000, 600_000].map(lifetime), [1, 1, 1, 1, 2, 4, 10]);
+        assert_eq!(
+            [20, 300, 2_100, 3_000, 3_100, 6_000, 600_000].map(lifetime),
+            [1, 1, 1, 1, 2, 4, 10]
+        );
     }
 
     #[test]
     fn each_layer_ends_with_the_lease_and_the_element_sooner() {
         let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(60));
-        let now = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap();
+        let now = u64::try_from(
+            SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap()
+                .as_nanos(),
+        )
+        .unwrap();
         let moment = Layers::ALL.window(&lease).unwrap();
         assert_eq!(moment.timeout, Some(UNBLOCK_WINDOW_MAX));
-        assert!((now..=now + 60_100_000_000).contains(&moment.deadline), "{}", moment.deadline - now);
+        assert!(
+            (now..=now + 60_100_000_000).contains(&moment.deadline),
+            "{}",
+            moment.deadline - now
+        );
         assert!((now + 160_000_000..moment.deadline).contains(&moment.deadline_min));
 
         let one = |layer| Layers::only(&[layer]).window(&lease).unwrap();
@@ -108,8 +143,14 @@ mod tests {
             (Some(UNBLOCK_WINDOW_MAX), NEVER)
         );
         assert!(one(Layer::Deadline).deadline < NEVER && one(Layer::Deadline).timeout.is_none());
-        assert_eq!((one(Layer::Lifetime).timeout, one(Layer::Lifetime).deadline), (None, NEVER));
-        assert_eq!(Layers::only(&[Layer::Element, Layer::Deadline]).lifetime(LAST), None);
+        assert_eq!(
+            (one(Layer::Lifetime).timeout, one(Layer::Lifetime).deadline),
+            (None, NEVER)
+        );
+        assert_eq!(
+            Layers::only(&[Layer::Element, Layer::Deadline]).lifetime(LAST),
+            None
+        );
 
         lease.end();
         assert!(Layers::ALL.window(&lease).is_none());

@@ -15,9 +15,17 @@ const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
 /// Returns the blocked address, by table name.
 pub(super) fn list(line: &mut NetlinkSocket) -> io::Result<BTreeMap<String, IpAddr>> {
     let mut found = BTreeMap::new();
-    for name in nftables::table_names(line, FAMILY)?.into_iter().filter(|name| name.starts_with(OWN_PREFIX)) {
+    for name in nftables::table_names(line, FAMILY)?
+        .into_iter()
+        .filter(|name| name.starts_with(OWN_PREFIX))
+    {
         let rules = nftables::labels(line, FAMILY, &name)?;
-        found.extend(rules.iter().find_map(RuleLabel::gated_address).map(|ip| (name, ip)));
+        found.extend(
+            rules
+                .iter()
+                .find_map(RuleLabel::gated_address)
+                .map(|ip| (name, ip)),
+        );
     }
     Ok(found)
 }

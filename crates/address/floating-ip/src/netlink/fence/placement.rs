@@ -8,7 +8,9 @@
 
 use super::rules::is_base_chain;
 use netlink_packet_netfilter::NetfilterProtoFamily;
-use netlink_packet_netfilter::nftables::{DataAttribute, Expressions, Immediate, Lookup, VerdictAttribute};
+use netlink_packet_netfilter::nftables::{
+    DataAttribute, Expressions, Immediate, Lookup, VerdictAttribute,
+};
 use std::net::IpAddr;
 
 /// Start of the name of a floating IP's own tables.
@@ -40,7 +42,11 @@ pub(crate) struct Placement {
 impl Placement {
     /// Returns the own tables with this name.
     pub(crate) fn own(table: &str) -> Self {
-        Self { table: table.to_owned(), egress_table: table.to_owned(), suffix: String::new() }
+        Self {
+            table: table.to_owned(),
+            egress_table: table.to_owned(),
+            suffix: String::new(),
+        }
     }
 
     /// Returns the shared tables of an address. They depend only on the arguments, so that the guardian finds them.
@@ -52,7 +58,11 @@ impl Placement {
         let table = format!("twinsite_{}", last % SHARED_TABLES);
         // `nft` cannot read a saved rule set with a colon in a name.
         let suffix = format!("-{address}").replace(':', ".");
-        Self { egress_table: format!("{table}_{interface}"), table, suffix }
+        Self {
+            egress_table: format!("{table}_{interface}"),
+            table,
+            suffix,
+        }
     }
 
     pub(crate) fn is_shared(&self) -> bool {
@@ -60,17 +70,27 @@ impl Placement {
     }
 
     pub(crate) fn table(&self, family: NetfilterProtoFamily) -> &str {
-        if family == NetfilterProtoFamily::NetDev { &self.egress_table } else { &self.table }
+        if family == NetfilterProtoFamily::NetDev {
+            &self.egress_table
+        } else {
+            &self.table
+        }
     }
 
     /// Whether a table of any family is this placement's, also if it was created for another interface.
     pub(crate) fn is_table_on_any_interface(&self, table: &str) -> bool {
-        table.strip_prefix(&self.table).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+        table
+            .strip_prefix(&self.table)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
     }
 
     /// Returns the full name of a set or chain of `rules.rs`.
     pub(crate) fn object(&self, name: &str) -> String {
-        if is_base_chain(name) { name.to_owned() } else { format!("{name}{}", self.suffix) }
+        if is_base_chain(name) {
+            name.to_owned()
+        } else {
+            format!("{name}{}", self.suffix)
+        }
     }
 
     /// Whether a regular chain belongs to this address.
@@ -94,7 +114,8 @@ impl Placement {
                 }
             }
             Expressions::Immediate(attributes) => {
-                if let Some(Immediate::Data(DataAttribute::Verdict(verdict))) = attributes.last_mut()
+                if let Some(Immediate::Data(DataAttribute::Verdict(verdict))) =
+                    attributes.last_mut()
                     && let Some(VerdictAttribute::Chain(chain)) = verdict.last_mut()
                 {
                     *chain = self.object(chain);
@@ -114,14 +135,28 @@ mod tests {
     #[test]
     fn only_a_shared_table_has_the_address_in_its_names() {
         let names = |it: Placement| {
-            let tables =
-                [NetfilterProtoFamily::Inet, NetfilterProtoFamily::NetDev].map(|family| it.table(family));
+            let tables = [NetfilterProtoFamily::Inet, NetfilterProtoFamily::NetDev]
+                .map(|family| it.table(family));
             assert_eq!(it.resolve(jump(DEADLINE)), jump(&it.object(DEADLINE)));
-            format!("{} {} {}", tables.join(" "), it.object("in"), it.object("lit"))
+            format!(
+                "{} {} {}",
+                tables.join(" "),
+                it.object("in"),
+                it.object("lit")
+            )
         };
         let shared = |address: &str| names(Placement::shared(address.parse().unwrap(), "eth0"));
-        assert_eq!(names(Placement::own("twinsite-public")), "twinsite-public twinsite-public in lit");
-        assert_eq!(shared("192.0.2.23"), "twinsite_7 twinsite_7_eth0 in lit-192.0.2.23");
-        assert_eq!(shared("2001:db8::a2"), "twinsite_2 twinsite_2_eth0 in lit-2001.db8..a2");
+        assert_eq!(
+            names(Placement::own("twinsite-public")),
+            "twinsite-public twinsite-public in lit"
+        );
+        assert_eq!(
+            shared("192.0.2.23"),
+            "twinsite_7 twinsite_7_eth0 in lit-192.0.2.23"
+        );
+        assert_eq!(
+            shared("2001:db8::a2"),
+            "twinsite_2 twinsite_2_eth0 in lit-2001.db8..a2"
+        );
     }
 }

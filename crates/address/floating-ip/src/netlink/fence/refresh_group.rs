@@ -16,8 +16,11 @@ use twinsite_scheduling::raise_thread_priority;
 /// Interval between refreshes of a window. Several may be late before the window expires.
 pub(super) const REFRESH_EVERY: Duration = Duration::from_millis(40);
 
-static GROUP: Mutex<RefreshGroup> =
-    Mutex::new(RefreshGroup { members: BTreeMap::new(), last_id: 0, has_thread: false });
+static GROUP: Mutex<RefreshGroup> = Mutex::new(RefreshGroup {
+    members: BTreeMap::new(),
+    last_id: 0,
+    has_thread: false,
+});
 
 struct RefreshGroup {
     members: BTreeMap<u64, Member>,
@@ -47,7 +50,9 @@ impl Drop for Membership {
 pub(super) fn join(member: Member) -> io::Result<Membership> {
     let mut group = GROUP.lock();
     if !group.has_thread {
-        thread::Builder::new().name("firewall".to_owned()).spawn(run)?;
+        thread::Builder::new()
+            .name("firewall".to_owned())
+            .spawn(run)?;
         group.has_thread = true;
     }
     group.last_id += 1;
@@ -82,10 +87,15 @@ fn run() {
             group.has_thread = false;
             return;
         }
-        let addresses: Vec<_> =
-            group.members.values().map(|member| (&member.firewall, &*member.window as _)).collect();
+        let addresses: Vec<_> = group
+            .members
+            .values()
+            .map(|member| (&member.firewall, &*member.window as _))
+            .collect();
         let mut unblocked = unblock_together(&addresses).into_iter();
-        let returned = group.members.extract_if(.., |_, _| unblocked.next() != Some(true));
+        let returned = group
+            .members
+            .extract_if(.., |_, _| unblocked.next() != Some(true));
         for (_, member) in returned {
             (member.on_return)();
         }

@@ -37,7 +37,11 @@ impl RuleLabel {
 impl NetlinkDeserializable for RuleLabel {
     type Error = DecodeError;
     fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
+        let text = |bytes: &[u8]| {
+            String::from_utf8_lossy(bytes)
+                .trim_end_matches('\0')
+                .to_owned()
+        };
         let mut label = Self::default();
         for attribute in NlasIterator::new(payload.get(HEADER_BYTES..).unwrap_or_default()) {
             let attribute = attribute?;
@@ -61,7 +65,9 @@ mod tests {
     use crate::netlink::kernel::nftables::{comment, message};
     use netlink_packet_core::NetlinkSerializable;
     use netlink_packet_netfilter::NetfilterProtoFamily;
-    use netlink_packet_netfilter::nftables::{ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage};
+    use netlink_packet_netfilter::nftables::{
+        ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage,
+    };
     use proptest::prelude::*;
     use twinsite_fuzz::{config, mutated};
 
@@ -69,11 +75,20 @@ mod tests {
         let attributes = vec![
             RuleAttribute::Table("twinsite-public".to_owned()),
             RuleAttribute::Chain("in".to_owned()),
-            RuleAttribute::Expressions(before(7).expressions.into_iter().map(ListAttribute::from).collect()),
+            RuleAttribute::Expressions(
+                before(7)
+                    .expressions
+                    .into_iter()
+                    .map(ListAttribute::from)
+                    .collect(),
+            ),
             RuleAttribute::Handle(9),
             RuleAttribute::UserData(comment("to the address 192.0.2.7")),
         ];
-        let rule = message(NetfilterProtoFamily::Inet, NfTablesMessage::NewRule(RuleMessage { attributes }));
+        let rule = message(
+            NetfilterProtoFamily::Inet,
+            NfTablesMessage::NewRule(RuleMessage { attributes }),
+        );
         let mut bytes = vec![0; NetlinkSerializable::buffer_len(&rule)];
         rule.serialize(&mut bytes);
         bytes
@@ -82,9 +97,19 @@ mod tests {
     #[test]
     fn a_rule_has_its_place_and_its_address() {
         let label = RuleLabel::deserialize(&NetlinkHeader::default(), &sample()).unwrap();
-        assert_eq!((&*label.table, &*label.chain, label.handle), ("twinsite-public", "in", 9));
+        assert_eq!(
+            (&*label.table, &*label.chain, label.handle),
+            ("twinsite-public", "in", 9)
+        );
         assert_eq!(label.gated_address(), Some([192, 0, 2, 7].into()));
-        assert_eq!(RuleLabel { comment: comment("allow 192.0.2.7"), ..label }.gated_address(), None);
+        assert_eq!(
+            RuleLabel {
+                comment: comment("allow 192.0.2.7"),
+                ..label
+            }
+            .gated_address(),
+            None
+        );
     }
 
     proptest! {

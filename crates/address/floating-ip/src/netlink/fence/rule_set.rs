@@ -105,7 +105,11 @@ impl RuleSet {
 
     /// Whether fewer addresses than the maximum have their own tables.
     pub(crate) fn has_room_for_own_tables(&self) -> bool {
-        self.installations.values().filter(|it| !it.is_shared).count() < OWN_MAX
+        self.installations
+            .values()
+            .filter(|it| !it.is_shared)
+            .count()
+            < OWN_MAX
     }
 
     /// Reads the own tables of earlier processes, once. Call it before this process creates a table.
@@ -121,7 +125,9 @@ impl RuleSet {
         if let Some(leftovers) = self.leftovers.as_mut().filter(|_| !installation.is_shared) {
             leftovers.remove(table);
         }
-        let replaced = self.installations.insert(table.to_owned(), installation.clone());
+        let replaced = self
+            .installations
+            .insert(table.to_owned(), installation.clone());
         if replaced.is_some_and(|replaced| replaced != installation) {
             self.begin_period();
         }
@@ -129,18 +135,30 @@ impl RuleSet {
 
     /// Returns the own tables that the rules just recorded for this name and address replace.
     pub(crate) fn replaced_tables(&self, table: &str, address: IpAddr) -> Vec<String> {
-        let leftovers =
-            self.leftovers.iter().flatten().filter(|(name, blocked)| *name == table || **blocked == address);
+        let leftovers = self
+            .leftovers
+            .iter()
+            .flatten()
+            .filter(|(name, blocked)| *name == table || **blocked == address);
         let renamed = self
             .installations
             .iter()
             .filter(|(name, it)| *name != table && !it.is_shared && it.address == address);
-        leftovers.map(|(name, _)| name).chain(renamed.map(|(name, _)| name)).cloned().collect()
+        leftovers
+            .map(|(name, _)| name)
+            .chain(renamed.map(|(name, _)| name))
+            .cloned()
+            .collect()
     }
 
     /// Records that the own tables with this name are deleted.
     pub(crate) fn forget(&mut self, table: &str) {
-        if self.leftovers.as_mut().and_then(|leftovers| leftovers.remove(table)).is_none() {
+        if self
+            .leftovers
+            .as_mut()
+            .and_then(|leftovers| leftovers.remove(table))
+            .is_none()
+        {
             self.installations.remove(table);
         }
         self.begin_period();
@@ -148,7 +166,8 @@ impl RuleSet {
 
     /// Records that an address has no rules under this name any more.
     pub(crate) fn forget_address(&mut self, table: &str, address: IpAddr) {
-        self.installations.retain(|name, it| name != table || it.address != address);
+        self.installations
+            .retain(|name, it| name != table || it.address != address);
         if let Some(leftovers) = &mut self.leftovers {
             leftovers.retain(|name, blocked| name != table || *blocked != address);
         }
@@ -167,15 +186,21 @@ impl RuleSet {
 }
 
 pub(crate) fn read_generation(line: &mut NetlinkSocket) -> io::Result<u32> {
-    let question = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
+    let question = NfTablesMessage::GetGen(GenMessage {
+        attributes: Vec::new(),
+    });
     let answers = line.get(message(NetfilterProtoFamily::Unspec, question))?;
     let attributes = answers.into_iter().flat_map(|answer| match answer.inner {
-        NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(generation)) => generation.attributes,
+        NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(generation)) => {
+            generation.attributes
+        }
         _ => Vec::new(),
     });
     let mut generations = attributes.filter_map(|attribute| match attribute {
         GenAttribute::Id(id) => Some(id),
         _ => None,
     });
-    generations.next().ok_or_else(|| io::Error::other("the kernel reported no generation for its rule set"))
+    generations
+        .next()
+        .ok_or_else(|| io::Error::other("the kernel reported no generation for its rule set"))
 }

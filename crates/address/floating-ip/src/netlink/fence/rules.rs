@@ -10,8 +10,8 @@
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    Cmp, DataAttribute, Expressions, Immediate, Lookup, Meta, MetaKey, Operator, Payload, Register, Verdict,
-    VerdictAttribute,
+    Cmp, DataAttribute, Expressions, Immediate, Lookup, Meta, MetaKey, Operator, Payload, Register,
+    Verdict, VerdictAttribute,
 };
 use std::net::IpAddr;
 
@@ -65,22 +65,70 @@ pub(crate) struct PacketField {
     length: u32,
 }
 
-pub(crate) const IPV4_SOURCE: PacketField = PacketField { base: NETWORK_HEADER, offset: 12, length: 4 };
-pub(crate) const IPV4_DESTINATION: PacketField = PacketField { base: NETWORK_HEADER, offset: 16, length: 4 };
-pub(crate) const IPV6_SOURCE: PacketField = PacketField { base: NETWORK_HEADER, offset: 8, length: 16 };
-pub(crate) const IPV6_DESTINATION: PacketField = PacketField { base: NETWORK_HEADER, offset: 24, length: 16 };
+pub(crate) const IPV4_SOURCE: PacketField = PacketField {
+    base: NETWORK_HEADER,
+    offset: 12,
+    length: 4,
+};
+pub(crate) const IPV4_DESTINATION: PacketField = PacketField {
+    base: NETWORK_HEADER,
+    offset: 16,
+    length: 4,
+};
+pub(crate) const IPV6_SOURCE: PacketField = PacketField {
+    base: NETWORK_HEADER,
+    offset: 8,
+    length: 16,
+};
+pub(crate) const IPV6_DESTINATION: PacketField = PacketField {
+    base: NETWORK_HEADER,
+    offset: 24,
+    length: 16,
+};
 /// The same for UDP and TCP.
-pub(crate) const SOURCE_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 0, length: 2 };
-pub(crate) const DESTINATION_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 2, length: 2 };
-pub(crate) const TCP_FLAGS: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 13, length: 1 };
+pub(crate) const SOURCE_PORT: PacketField = PacketField {
+    base: TRANSPORT_HEADER,
+    offset: 0,
+    length: 2,
+};
+pub(crate) const DESTINATION_PORT: PacketField = PacketField {
+    base: TRANSPORT_HEADER,
+    offset: 2,
+    length: 2,
+};
+pub(crate) const TCP_FLAGS: PacketField = PacketField {
+    base: TRANSPORT_HEADER,
+    offset: 13,
+    length: 1,
+};
 /// RFC 8489, section 5, after a UDP header.
-pub(crate) const STUN_TYPE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 8, length: 2 };
-pub(crate) const STUN_COOKIE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 12, length: 4 };
+pub(crate) const STUN_TYPE: PacketField = PacketField {
+    base: TRANSPORT_HEADER,
+    offset: 8,
+    length: 2,
+};
+pub(crate) const STUN_COOKIE: PacketField = PacketField {
+    base: TRANSPORT_HEADER,
+    offset: 12,
+    length: 4,
+};
 /// RFC 826 over Ethernet: after the four numbers of the header and the sender's hardware address.
-const ARP_SENDER: PacketField = PacketField { base: NETWORK_HEADER, offset: 14, length: 4 };
+const ARP_SENDER: PacketField = PacketField {
+    base: NETWORK_HEADER,
+    offset: 14,
+    length: 4,
+};
 /// RFC 4861, sections 4.3 and 4.4.
-const ND_TARGET: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 8, length: 16 };
-const ICMPV6_TYPE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 0, length: 1 };
+const ND_TARGET: PacketField = PacketField {
+    base: TRANSPORT_HEADER,
+    offset: 8,
+    length: 16,
+};
+const ICMPV6_TYPE: PacketField = PacketField {
+    base: TRANSPORT_HEADER,
+    offset: 0,
+    length: 1,
+};
 
 /// The hook at which a chain sees packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,7 +182,9 @@ pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Tabl
             let key = address.octets().to_vec();
             let egress = egress.then(|| HookPoint::Egress(interface.to_owned()));
             let arp_seen = [Some(HookPoint::ArpOutput), egress].into_iter().flatten();
-            let arp = arp_seen.map(|seen| arp(key.clone(), seen)).collect::<Vec<_>>();
+            let arp = arp_seen
+                .map(|seen| arp(key.clone(), seen))
+                .collect::<Vec<_>>();
             std::iter::once(ipv4(key)).chain(arp).collect()
         }
         IpAddr::V6(address) => vec![ipv6(address.octets().to_vec())],
@@ -143,11 +193,27 @@ pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Tabl
 
 fn ipv4(key: Vec<u8>) -> Table {
     let version = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV4])];
-    let out = [&version[..], &[load(IPV4_SOURCE), equals(&key), jump("gate-out")]].concat();
-    let to_us = [&version[..], &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")]].concat();
+    let out = [
+        &version[..],
+        &[load(IPV4_SOURCE), equals(&key), jump("gate-out")],
+    ]
+    .concat();
+    let to_us = [
+        &version[..],
+        &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")],
+    ]
+    .concat();
     let mut rules = vec![
-        Rule { chain: "out", name: "from the address", expressions: out },
-        Rule { chain: "in", name: "to the address", expressions: to_us },
+        Rule {
+            chain: "out",
+            name: "from the address",
+            expressions: out,
+        },
+        Rule {
+            chain: "in",
+            name: "to the address",
+            expressions: to_us,
+        },
     ];
     rules.extend(relayed());
     rules.extend(gate("gate-out", IPV4_SOURCE));
@@ -157,11 +223,26 @@ fn ipv4(key: Vec<u8>) -> Table {
         key,
         key_type: TYPE_IPV4,
         chains: vec![
-            Chain { name: DEADLINE, seen: None },
-            Chain { name: "gate-out", seen: None },
-            Chain { name: "gate-in", seen: None },
-            Chain { name: "out", seen: Some(HookPoint::Output) },
-            Chain { name: "in", seen: Some(HookPoint::Input) },
+            Chain {
+                name: DEADLINE,
+                seen: None,
+            },
+            Chain {
+                name: "gate-out",
+                seen: None,
+            },
+            Chain {
+                name: "gate-in",
+                seen: None,
+            },
+            Chain {
+                name: "out",
+                seen: Some(HookPoint::Output),
+            },
+            Chain {
+                name: "in",
+                seen: Some(HookPoint::Input),
+            },
         ],
         rules,
     }
@@ -175,20 +256,36 @@ fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
     let (family, expressions) = match seen {
         HookPoint::Egress(_) => {
             let is_arp = [meta(MetaKey::EtherTypeProtocol), equals(&ETHERTYPE_ARP)];
-            (NetfilterProtoFamily::NetDev, [&is_arp[..], &sender].concat())
+            (
+                NetfilterProtoFamily::NetDev,
+                [&is_arp[..], &sender].concat(),
+            )
         }
         _ => (NetfilterProtoFamily::ARP, sender.to_vec()),
     };
-    let mut rules = vec![Rule { chain: "out", name: "ARP from the address", expressions }];
+    let mut rules = vec![Rule {
+        chain: "out",
+        name: "ARP from the address",
+        expressions,
+    }];
     rules.extend(gate("gate-out", ARP_SENDER));
     Table {
         family,
         key,
         key_type: TYPE_IPV4,
         chains: vec![
-            Chain { name: DEADLINE, seen: None },
-            Chain { name: "gate-out", seen: None },
-            Chain { name: "out", seen: Some(seen) },
+            Chain {
+                name: DEADLINE,
+                seen: None,
+            },
+            Chain {
+                name: "gate-out",
+                seen: None,
+            },
+            Chain {
+                name: "out",
+                seen: Some(seen),
+            },
         ],
         rules,
     }
@@ -197,7 +294,12 @@ fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
 fn ipv6(key: Vec<u8>) -> Table {
     let version = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV6])];
     let neighbour = |kind| {
-        let icmp = [meta(MetaKey::L4Proto), equals(&[IPPROTO_ICMPV6]), load(ICMPV6_TYPE), equals(&[kind])];
+        let icmp = [
+            meta(MetaKey::L4Proto),
+            equals(&[IPPROTO_ICMPV6]),
+            load(ICMPV6_TYPE),
+            equals(&[kind]),
+        ];
         [&version[..], &icmp].concat()
     };
     let about_us = [load(ND_TARGET), equals(&key), jump("gate-target")];
@@ -206,13 +308,37 @@ fn ipv6(key: Vec<u8>) -> Table {
     // claims no ownership, and other nodes send those for their external probes.
     let nobody = [load(IPV6_SOURCE), equals(&[0; 16])];
     let duplicate = [&neighbour(NEIGHBOUR_SOLICITATION)[..], &nobody, &about_us].concat();
-    let out = [&version[..], &[load(IPV6_SOURCE), equals(&key), jump("gate-out")]].concat();
-    let to_us = [&version[..], &[load(IPV6_DESTINATION), equals(&key), jump("gate-in")]].concat();
+    let out = [
+        &version[..],
+        &[load(IPV6_SOURCE), equals(&key), jump("gate-out")],
+    ]
+    .concat();
+    let to_us = [
+        &version[..],
+        &[load(IPV6_DESTINATION), equals(&key), jump("gate-in")],
+    ]
+    .concat();
     let mut rules = vec![
-        Rule { chain: "out", name: "advertised", expressions: advertised },
-        Rule { chain: "out", name: "asked whether it is a duplicate", expressions: duplicate },
-        Rule { chain: "out", name: "from the address", expressions: out },
-        Rule { chain: "in", name: "to the address", expressions: to_us },
+        Rule {
+            chain: "out",
+            name: "advertised",
+            expressions: advertised,
+        },
+        Rule {
+            chain: "out",
+            name: "asked whether it is a duplicate",
+            expressions: duplicate,
+        },
+        Rule {
+            chain: "out",
+            name: "from the address",
+            expressions: out,
+        },
+        Rule {
+            chain: "in",
+            name: "to the address",
+            expressions: to_us,
+        },
     ];
     rules.extend(relayed());
     rules.extend(gate("gate-target", ND_TARGET));
@@ -223,12 +349,30 @@ fn ipv6(key: Vec<u8>) -> Table {
         key,
         key_type: TYPE_IPV6,
         chains: vec![
-            Chain { name: DEADLINE, seen: None },
-            Chain { name: "gate-target", seen: None },
-            Chain { name: "gate-out", seen: None },
-            Chain { name: "gate-in", seen: None },
-            Chain { name: "out", seen: Some(HookPoint::Output) },
-            Chain { name: "in", seen: Some(HookPoint::Input) },
+            Chain {
+                name: DEADLINE,
+                seen: None,
+            },
+            Chain {
+                name: "gate-target",
+                seen: None,
+            },
+            Chain {
+                name: "gate-out",
+                seen: None,
+            },
+            Chain {
+                name: "gate-in",
+                seen: None,
+            },
+            Chain {
+                name: "out",
+                seen: Some(HookPoint::Output),
+            },
+            Chain {
+                name: "in",
+                seen: Some(HookPoint::Input),
+            },
         ],
         rules,
     }
@@ -236,7 +380,11 @@ fn ipv6(key: Vec<u8>) -> Table {
 
 /// Passes the packets of kept connections.
 fn relayed() -> [Rule; 2] {
-    [("gate-out", MetaKey::Oifname), ("gate-in", MetaKey::Iifname)].map(|(chain, interface)| Rule {
+    [
+        ("gate-out", MetaKey::Oifname),
+        ("gate-in", MetaKey::Iifname),
+    ]
+    .map(|(chain, interface)| Rule {
         chain,
         name: "relayed",
         expressions: accept_on_relay(interface),
@@ -245,16 +393,30 @@ fn relayed() -> [Rule; 2] {
 
 /// Accepts a packet whose incoming or outgoing interface is a relay's device.
 pub(crate) fn accept_on_relay(interface: MetaKey) -> Vec<Expressions> {
-    vec![meta(interface), equals(RELAY_PREFIX.as_bytes()), verdict(Verdict::Other(NF_ACCEPT), None)]
+    vec![
+        meta(interface),
+        equals(RELAY_PREFIX.as_bytes()),
+        verdict(Verdict::Other(NF_ACCEPT), None),
+    ]
 }
 
 /// Passes a packet if its address is in the set and the deadline has not passed.
 fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
-    let lookup =
-        Expressions::Lookup(vec![Lookup::Set(UNBLOCKED_SET.to_owned()), Lookup::SourceRegister(REGISTER)]);
+    let lookup = Expressions::Lookup(vec![
+        Lookup::Set(UNBLOCKED_SET.to_owned()),
+        Lookup::SourceRegister(REGISTER),
+    ]);
     [
-        Rule { chain, name: "light", expressions: vec![load(place), lookup, jump(DEADLINE)] },
-        Rule { chain, name: "dark", expressions: vec![verdict(Verdict::Other(NF_DROP), None)] },
+        Rule {
+            chain,
+            name: "light",
+            expressions: vec![load(place), lookup, jump(DEADLINE)],
+        },
+        Rule {
+            chain,
+            name: "dark",
+            expressions: vec![verdict(Verdict::Other(NF_DROP), None)],
+        },
     ]
 }
 
@@ -275,7 +437,11 @@ pub(crate) fn before(nanos: u64) -> Rule {
     let earlier = compare(Operator::LessThan, nanos.to_be_bytes().to_vec());
     let accept = verdict(Verdict::Other(NF_ACCEPT), None);
     let expressions = vec![meta(MetaKey::TimeNs), in_order, earlier, accept];
-    Rule { chain: DEADLINE, name: "before the deadline", expressions }
+    Rule {
+        chain: DEADLINE,
+        name: "before the deadline",
+        expressions,
+    }
 }
 
 pub(crate) fn load(field: PacketField) -> Expressions {
@@ -284,7 +450,11 @@ pub(crate) fn load(field: PacketField) -> Expressions {
 
 pub(crate) fn load_into(
     register: Register,
-    PacketField { base, offset, length }: PacketField,
+    PacketField {
+        base,
+        offset,
+        length,
+    }: PacketField,
 ) -> Expressions {
     Expressions::Payload(vec![
         Payload::DestinationRegister(register),
@@ -304,7 +474,11 @@ pub(crate) fn equals(value: &[u8]) -> Expressions {
 
 pub(crate) fn compare(operator: Operator, value: Vec<u8>) -> Expressions {
     let value = Cmp::Data(DataAttribute::Value(value));
-    Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), value])
+    Expressions::Cmp(vec![
+        Cmp::SourceRegister(REGISTER),
+        Cmp::Op(operator),
+        value,
+    ])
 }
 
 pub(crate) fn jump(chain: &str) -> Expressions {
@@ -336,19 +510,34 @@ mod tests {
                     assert_eq!(chains.len(), table.chains.len());
                     assert!(table.rules.iter().all(|rule| chains.contains(rule.chain)));
                     assert!(
-                        table.chains.iter().all(|chain| is_base_chain(chain.name) == chain.seen.is_some())
+                        table
+                            .chains
+                            .iter()
+                            .all(|chain| is_base_chain(chain.name) == chain.seen.is_some())
                     );
                     assert!(
                         table
                             .rules
                             .iter()
-                            .all(|rule| is_base_chain(rule.chain) == ENTRY_RULES.contains(&rule.name))
+                            .all(|rule| is_base_chain(rule.chain)
+                                == ENTRY_RULES.contains(&rule.name))
                     );
-                    let gates: Vec<_> = chains.iter().filter(|name| name.starts_with("gate")).collect();
+                    let gates: Vec<_> = chains
+                        .iter()
+                        .filter(|name| name.starts_with("gate"))
+                        .collect();
                     assert!(!gates.is_empty());
                     for gate in gates {
-                        let of_gate: Vec<_> = table.rules.iter().filter(|rule| rule.chain == *gate).collect();
-                        assert_eq!(of_gate.last().map(|rule| rule.name), Some("dark"), "{gate} ends dark");
+                        let of_gate: Vec<_> = table
+                            .rules
+                            .iter()
+                            .filter(|rule| rule.chain == *gate)
+                            .collect();
+                        assert_eq!(
+                            of_gate.last().map(|rule| rule.name),
+                            Some("dark"),
+                            "{gate} ends dark"
+                        );
                     }
                 }
             }

@@ -69,22 +69,30 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
         })
     };
     let (key, mut lists) = ((network_namespace(), family), LISTS.lock());
-    let list = lists.get(&key).filter(|list| list.began.elapsed() < LIST_LIFETIME);
+    let list = lists
+        .get(&key)
+        .filter(|list| list.began.elapsed() < LIST_LIFETIME);
     if list.is_some_and(|list| !list.addresses.contains(&address)) {
         return Ok(0);
     }
     let (mut line, began) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Instant::now());
-    let sockets = line.list(about(anything))?.into_iter().filter_map(|found| match found {
-        SockDiagMessage::InetResponse(found) => Some(found.header.socket_id),
-        _ => None,
-    });
+    let sockets = line
+        .list(about(anything))?
+        .into_iter()
+        .filter_map(|found| match found {
+            SockDiagMessage::InetResponse(found) => Some(found.header.socket_id),
+            _ => None,
+        });
     let sockets: Vec<_> = sockets.collect();
     let addresses = sockets.iter().map(|socket| socket.source_address).collect();
     lists.insert(key, ConnectionList { began, addresses });
     drop(lists);
     let (mut broken_off, mut relays) = (0, BTreeMap::new());
     let mut is_kept = |index| index != 0 && *relays.entry(index).or_insert_with(|| is_relay(index));
-    for socket in sockets.into_iter().filter(|it| it.source_address == address && !is_kept(it.interface_id)) {
+    for socket in sockets
+        .into_iter()
+        .filter(|it| it.source_address == address && !is_kept(it.interface_id))
+    {
         match line.change(SockDiagDestroy::new(about(socket)), 0) {
             Ok(()) => broken_off += 1,
             // The connection has closed meanwhile.
@@ -97,6 +105,7 @@ pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
 
 fn is_relay(interface: u32) -> bool {
     let socket = std::os::unix::net::UnixDatagram::unbound();
-    let name = socket.and_then(|socket| Ok(rustix::net::netdevice::index_to_name(socket, interface)?));
+    let name =
+        socket.and_then(|socket| Ok(rustix::net::netdevice::index_to_name(socket, interface)?));
     name.is_ok_and(|name| name.starts_with(RELAY_PREFIX))
 }

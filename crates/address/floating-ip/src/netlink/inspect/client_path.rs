@@ -47,8 +47,12 @@ pub fn client_path(address: IpAddr, interface: Option<&str>) -> ClientPath {
 
 /// Whether this host reaches the address through a gateway; `None` if it has no route there.
 pub fn is_beyond_router(address: IpAddr) -> Option<bool> {
-    let route =
-        kernel_route(&mut NetlinkSocket::open_strict().ok()?, None, address.to_canonical()).ok()??;
+    let route = kernel_route(
+        &mut NetlinkSocket::open_strict().ok()?,
+        None,
+        address.to_canonical(),
+    )
+    .ok()??;
     Some(route.hops.iter().any(|hop| hop.gateway.is_some()))
 }
 
@@ -92,21 +96,30 @@ impl NetworkReading {
         if let Some(fault) = link.as_ref().and_then(carrier_fault) {
             return Ok(fault);
         }
-        let Some(route) = self.route(address)?.filter(|route| route.kind == RouteType::Unicast) else {
+        let Some(route) = self
+            .route(address)?
+            .filter(|route| route.kind == RouteType::Unicast)
+        else {
             let option = if address.is_ipv4() { "" } else { " -6" };
             return Ok(ClientPath::NoRoute(format!(
                 "this host has no route from {address} to clients beyond its network: add a default route (`ip{option} route`, `ip{option} rule`)"
             )));
         };
-        if let Some(fault) =
-            link.filter(|_| address.is_ipv4()).and_then(|link| self.filter_fault(&link, &route))
+        if let Some(fault) = link
+            .filter(|_| address.is_ipv4())
+            .and_then(|link| self.filter_fault(&link, &route))
         {
             return Ok(fault);
         }
         // One working next hop serves some clients, and a move could make that worse.
-        let paths = route.hops.iter().map(|hop| self.hop(*hop)).collect::<io::Result<Vec<_>>>()?;
-        let best =
-            paths.into_iter().min_by_key(|path| (*path != ClientPath::Good, *path != ClientPath::Unknown));
+        let paths = route
+            .hops
+            .iter()
+            .map(|hop| self.hop(*hop))
+            .collect::<io::Result<Vec<_>>>()?;
+        let best = paths
+            .into_iter()
+            .min_by_key(|path| (*path != ClientPath::Good, *path != ClientPath::Unknown));
         Ok(match best {
             // The address's own interface has a carrier, and its clients may not need this route.
             Some(ClientPath::NoCarrier(why)) if interface.is_some() => ClientPath::NoRoute(why),
@@ -115,13 +128,20 @@ impl NetworkReading {
     }
 
     fn route(&mut self, source: IpAddr) -> io::Result<Option<RouteEntry>> {
-        let client = if source.is_ipv4() { CLIENT_V4 } else { CLIENT_V6 };
+        let client = if source.is_ipv4() {
+            CLIENT_V4
+        } else {
+            CLIENT_V6
+        };
         let socket = opened(&mut self.socket)?;
         let route = kernel_route(socket, Some(source), client)?;
         if route.is_some() || source.is_ipv6() {
             return Ok(route);
         }
-        let routes = self.policy_routes.take().map_or_else(|| PolicyRoutes::read(socket, client), Ok)?;
+        let routes = self
+            .policy_routes
+            .take()
+            .map_or_else(|| PolicyRoutes::read(socket, client), Ok)?;
         self.policy_routes.insert(routes).route(socket, source)
     }
 
@@ -129,11 +149,18 @@ impl NetworkReading {
     fn filter_fault(&mut self, link: &Link, route: &RouteEntry) -> Option<ClientPath> {
         let (index, name) = (link.header.index, link.name.as_deref()?);
         // No packet arrives on a loopback or dummy interface.
-        let receives = !link.header.flags.intersects(LinkFlags::Loopback | LinkFlags::Noarp);
-        let leaves_elsewhere = !route.hops.is_empty() && route.hops.iter().all(|hop| hop.interface != index);
+        let receives = !link
+            .header
+            .flags
+            .intersects(LinkFlags::Loopback | LinkFlags::Noarp);
+        let leaves_elsewhere =
+            !route.hops.is_empty() && route.hops.iter().all(|hop| hop.interface != index);
         let is_dropped = receives
             && leaves_elsewhere
-            && *self.filters.entry(index).or_insert_with(|| has_strict_filter(name));
+            && *self
+                .filters
+                .entry(index)
+                .or_insert_with(|| has_strict_filter(name));
         is_dropped.then(|| {
             ClientPath::NoRoute(format!(
                 "the route to clients does not leave by `{name}`, so `rp_filter` drops their packets there: set `gateway` in the [[floating_ip]]"
@@ -156,7 +183,11 @@ impl NetworkReading {
     }
 
     fn gateway(&mut self, link: &Link, gateway: IpAddr) -> io::Result<ClientPath> {
-        if link.header.flags.intersects(LinkFlags::Noarp | LinkFlags::Pointopoint) {
+        if link
+            .header
+            .flags
+            .intersects(LinkFlags::Noarp | LinkFlags::Pointopoint)
+        {
             return Ok(ClientPath::Good);
         }
         let (socket, index) = (opened(&mut self.socket)?, link.header.index);
@@ -172,7 +203,8 @@ impl NetworkReading {
     }
 
     fn link(&mut self, query: Link) -> io::Result<Link> {
-        let is_it = |link: &&Link| link.name == query.name || link.header.index == query.header.index;
+        let is_it =
+            |link: &&Link| link.name == query.name || link.header.index == query.header.index;
         if let Some(known) = self.links.iter().find(is_it) {
             return Ok(known.clone());
         }

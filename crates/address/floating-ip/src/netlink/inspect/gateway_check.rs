@@ -49,7 +49,11 @@ struct Senders {
 }
 
 /// Whether the gateway would answer this host if it worked. `confirmed` is the age of its last answer.
-fn must_answer(socket: &mut NetlinkSocket, key: GatewayKey, confirmed: Option<Duration>) -> io::Result<bool> {
+fn must_answer(
+    socket: &mut NetlinkSocket,
+    key: GatewayKey,
+    confirmed: Option<Duration>,
+) -> io::Result<bool> {
     let (_, interface, gateway) = key;
     if gateway.is_ipv6() {
         return Ok(true);
@@ -61,14 +65,23 @@ fn must_answer(socket: &mut NetlinkSocket, key: GatewayKey, confirmed: Option<Du
     }
     let (current, since) = (own.iter().map(|own| own.address).collect(), Instant::now());
     let mut all = FOREIGN_SENDERS.lock();
-    let senders = all.entry(key).or_insert(Senders { current: BTreeSet::new(), since, answered: None });
+    let senders = all.entry(key).or_insert(Senders {
+        current: BTreeSet::new(),
+        since,
+        answered: None,
+    });
     if senders.current != current {
         (senders.current, senders.since) = (current, since);
     }
-    if senders.answered.as_ref().is_some_and(|answered| answered.is_subset(&senders.current)) {
+    if senders
+        .answered
+        .as_ref()
+        .is_some_and(|answered| answered.is_subset(&senders.current))
+    {
         return Ok(true);
     }
-    let has_answered = confirmed.is_some_and(|age| age + ANSWER_DELAY_MAX < senders.since.elapsed());
+    let has_answered =
+        confirmed.is_some_and(|age| age + ANSWER_DELAY_MAX < senders.since.elapsed());
     if has_answered {
         senders.answered = Some(senders.current.clone());
     }
@@ -99,42 +112,74 @@ pub(super) fn check_gateway(
         };
         RawMessage::new(kind, &header).with_address(NDA_DST, gateway)
     };
-    let entry = match socket.get(request(RTM_GETNEIGH, NeighbourState::None, NeighbourFlags::empty())) {
+    let entry = match socket.get(request(
+        RTM_GETNEIGH,
+        NeighbourState::None,
+        NeighbourFlags::empty(),
+    )) {
         Err(error) if is_errno(&error, Errno::NOENT) => None,
-        found => {
-            found?.pop().map(|entry| NeighbourEntry::decode(&entry.payload)).transpose().map_err(invalid)?
-        }
+        found => found?
+            .pop()
+            .map(|entry| NeighbourEntry::decode(&entry.payload))
+            .transpose()
+            .map_err(invalid)?,
     };
-    let NeighbourEntry { state, confirmation_age, is_managed } = entry.unwrap_or_default();
-    let is_resolved =
-        !matches!(state, NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed);
+    let NeighbourEntry {
+        state,
+        confirmation_age,
+        is_managed,
+    } = entry.unwrap_or_default();
+    let is_resolved = !matches!(
+        state,
+        NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed
+    );
     // A change would turn a permanent entry into a dynamic one.
-    let is_fixed =
-        is_resolved && (is_managed || matches!(state, NeighbourState::Permanent | NeighbourState::Noarp));
+    let is_fixed = is_resolved
+        && (is_managed || matches!(state, NeighbourState::Permanent | NeighbourState::Noarp));
     let is_recent = is_resolved && confirmation_age < VERIFY_AFTER;
     let verification = match state {
         _ if is_fixed || is_recent || is_managed => Ok(()),
         NeighbourState::Probe | NeighbourState::Incomplete => Ok(()),
         // Packets keep flowing in this state. `NTF_USE` would not verify an entry that counts as reachable.
-        _ if is_resolved => {
-            socket.change(request(RTM_NEWNEIGH, NeighbourState::Probe, NeighbourFlags::empty()), 0)
-        }
-        _ => socket.change(request(RTM_NEWNEIGH, NeighbourState::None, NeighbourFlags::Use), NLM_F_CREATE),
+        _ if is_resolved => socket.change(
+            request(RTM_NEWNEIGH, NeighbourState::Probe, NeighbourFlags::empty()),
+            0,
+        ),
+        _ => socket.change(
+            request(RTM_NEWNEIGH, NeighbourState::None, NeighbourFlags::Use),
+            NLM_F_CREATE,
+        ),
     };
 
     let key = (network_namespace(), interface, gateway);
-    let must_answer = must_answer(socket, key, (is_recent && !is_fixed).then_some(confirmation_age))?;
+    let must_answer = must_answer(
+        socket,
+        key,
+        (is_recent && !is_fixed).then_some(confirmation_age),
+    )?;
     let (now, mut outages) = (Instant::now(), OUTAGES.lock());
     outages.retain(|_, outage| now - outage.last_check < PAUSE_MAX);
     // Without `CAP_NET_ADMIN` the entry is not verified, so an unresolved one may be outdated.
     let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));
     // A request from the gateway also resolves the entry, but does not show that the gateway receives packets.
     let is_confirmed = is_fixed || is_recent || state == NeighbourState::Reachable;
-    if is_unverifiable || !must_answer || is_confirmed || is_resolved && !outages.contains_key(&key) {
+    if is_unverifiable || !must_answer || is_confirmed || is_resolved && !outages.contains_key(&key)
+    {
         outages.remove(&key);
-        return Ok(if is_resolved { GatewayState::Answering } else { GatewayState::Unknown });
+        return Ok(if is_resolved {
+            GatewayState::Answering
+        } else {
+            GatewayState::Unknown
+        });
     }
-    let outage = outages.entry(key).or_insert(GatewayOutage { first_check: now, last_check: now });
+    let outage = outages.entry(key).or_insert(GatewayOutage {
+        first_check: now,
+        last_check: now,
+    });
     outage.last_check = now;
-    Ok(if now - outage.first_check < SILENT_AFTER { GatewayState::Unknown } else { GatewayState::Silent })
+    Ok(if now - outage.first_check < SILENT_AFTER {
+        GatewayState::Unknown
+    } else {
+        GatewayState::Silent
+    })
 }

@@ -4,7 +4,9 @@ use crate::netlink::kernel::socket::NetlinkSocket;
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::nlas::Nla;
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::{
+    ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags,
+};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use std::fs;
 use std::io;
@@ -39,7 +41,10 @@ impl HostListeners {
     pub fn read() -> io::Result<Self> {
         let mut line = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
         let mut found = Vec::new();
-        for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
+        for (family, socket_id) in [
+            (AF_INET, SocketId::new_v4()),
+            (AF_INET6, SocketId::new_v6()),
+        ] {
             let question = InetRequest {
                 family,
                 protocol: IPPROTO_TCP,
@@ -58,7 +63,9 @@ impl HostListeners {
 
     /// Returns the listeners that prevent binding this address.
     pub fn in_the_way(&self, address: SocketAddr) -> impl Iterator<Item = &HostListener> {
-        self.0.iter().filter(move |listener| listener.takes(address))
+        self.0
+            .iter()
+            .filter(move |listener| listener.takes(address))
     }
 }
 
@@ -66,7 +73,10 @@ fn listener(found: &InetResponse) -> HostListener {
     let socket = &found.header.socket_id;
     HostListener {
         address: SocketAddr::new(socket.source_address.to_canonical(), socket.source_port),
-        only_v6: found.nlas.iter().any(|attribute| matches!(attribute, Nla::SkV6Only(true))),
+        only_v6: found
+            .nlas
+            .iter()
+            .any(|attribute| matches!(attribute, Nla::SkV6Only(true))),
         inode: found.header.inode,
     }
 }
@@ -97,15 +107,24 @@ impl HostListener {
         let own = std::process::id();
         let others = fs::read_dir("/proc").ok()?.flatten();
         let others = others.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let id = std::iter::once(own).chain(others).find(|id| self.is_open_in(*id))?;
+        let id = std::iter::once(own)
+            .chain(others)
+            .find(|id| self.is_open_in(*id))?;
         let name = fs::read_to_string(format!("/proc/{id}/comm")).ok()?;
-        Some(Program { id, name: name.trim_end().to_owned() })
+        Some(Program {
+            id,
+            name: name.trim_end().to_owned(),
+        })
     }
 
     fn is_open_in(&self, process: u32) -> bool {
         let wanted = format!("socket:[{}]", self.inode);
-        let Ok(descriptors) = fs::read_dir(format!("/proc/{process}/fd")) else { return false };
-        let mut targets = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
+        let Ok(descriptors) = fs::read_dir(format!("/proc/{process}/fd")) else {
+            return false;
+        };
+        let mut targets = descriptors
+            .flatten()
+            .filter_map(|entry| fs::read_link(entry.path()).ok());
         targets.any(|target| target == Path::new(&wanted))
     }
 }
@@ -120,7 +139,10 @@ mod tests {
 
     fn in_the_way(address: &str) -> Vec<SocketAddr> {
         let listeners = HostListeners::read().unwrap();
-        listeners.in_the_way(address.parse().unwrap()).map(|listener| listener.address).collect()
+        listeners
+            .in_the_way(address.parse().unwrap())
+            .map(|listener| listener.address)
+            .collect()
     }
 
     #[test]
@@ -133,9 +155,16 @@ mod tests {
         let found = HostListeners::read().unwrap();
         let one = found.in_the_way(address).next().unwrap();
         assert_eq!(one.address, address);
-        assert_eq!(one.program().map(|program| program.id), Some(std::process::id()));
+        assert_eq!(
+            one.program().map(|program| program.id),
+            Some(std::process::id())
+        );
         let elsewhere = SocketAddr::new("127.44.7.2".parse().unwrap(), address.port());
-        assert_eq!(found.in_the_way(elsewhere).count(), 0, "another address is free");
+        assert_eq!(
+            found.in_the_way(elsewhere).count(),
+            0,
+            "another address is free"
+        );
         drop(listener);
         assert_eq!(in_the_way(&address.to_string()), []);
     }
@@ -159,7 +188,11 @@ mod tests {
             let port = socket.local_addr().unwrap().as_socket().unwrap().port();
             let v4: SocketAddr = format!("127.44.7.3:{port}").parse().unwrap();
             let is_free = in_the_way(&v4.to_string()).is_empty();
-            assert_eq!(is_free, TcpListener::bind(v4).is_ok(), "only IPv6: {only_v6}");
+            assert_eq!(
+                is_free,
+                TcpListener::bind(v4).is_ok(),
+                "only IPv6: {only_v6}"
+            );
             assert_eq!(in_the_way(&format!("[::1]:{port}")).len(), 1);
         }
     }

@@ -47,7 +47,9 @@ pub fn open_connections(addresses: &BTreeSet<IpAddr>) -> io::Result<Vec<OpenConn
 pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
     let closed = StateFlags::FIN_WAIT1 | StateFlags::CLOSING | StateFlags::LAST_ACK;
     let states = StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT | closed;
-    list(&BTreeSet::from([address]), states, |response| connection(response).filter(|it| it.bytes_queued > 0))
+    list(&BTreeSet::from([address]), states, |response| {
+        connection(response).filter(|it| it.bytes_queued > 0)
+    })
 }
 
 /// Returns the time since the peer of an established connection last acknowledged a packet. It blocks too.
@@ -55,20 +57,36 @@ pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
 /// A peer with a full window is probed less and less often. It counts as acknowledging until it misses a probe.
 pub fn last_ack_age(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Duration>> {
     let read = |response: &InetResponse| {
-        let age = connection(response).filter(|it| it.peer == peer)?.last_ack_age;
+        let age = connection(response)
+            .filter(|it| it.peer == peer)?
+            .last_ack_age;
         let is_window_full = matches!(response.header.timer, Some(Timer::Probe(_)));
         let has_answered = tcp_info(response)?.get(UNANSWERED_PROBES_AT) == Some(&0);
-        Some(if is_window_full && has_answered { Duration::ZERO } else { age })
+        Some(if is_window_full && has_answered {
+            Duration::ZERO
+        } else {
+            age
+        })
     };
-    Ok(list_at_port(&BTreeSet::from([local.ip()]), local.port(), StateFlags::ESTABLISHED, read)?.pop())
+    Ok(list_at_port(
+        &BTreeSet::from([local.ip()]),
+        local.port(),
+        StateFlags::ESTABLISHED,
+        read,
+    )?
+    .pop())
 }
 
 /// Returns the age of each handshake at a local address that has not lost a packet yet. It blocks too.
 pub(crate) fn handshake_ages(address: IpAddr) -> io::Result<Vec<Duration>> {
-    list(&BTreeSet::from([address]), StateFlags::SYN_RECV, |response| match response.header.timer {
-        Some(Timer::Retransmit(left, 0)) => Some(FIRST_RETRANSMIT.saturating_sub(left)),
-        _ => None,
-    })
+    list(
+        &BTreeSet::from([address]),
+        StateFlags::SYN_RECV,
+        |response| match response.header.timer {
+            Some(Timer::Retransmit(left, 0)) => Some(FIRST_RETRANSMIT.saturating_sub(left)),
+            _ => None,
+        },
+    )
 }
 
 fn list<T>(
@@ -87,13 +105,28 @@ fn list_at_port<T>(
     read: impl Fn(&InetResponse) -> Option<T>,
 ) -> io::Result<Vec<T>> {
     let (mut socket, mut found) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Vec::new());
-    for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
-        if addresses.iter().all(|address| address.is_ipv4() != (family == AF_INET)) {
+    for (family, socket_id) in [
+        (AF_INET, SocketId::new_v4()),
+        (AF_INET6, SocketId::new_v6()),
+    ] {
+        if addresses
+            .iter()
+            .all(|address| address.is_ipv4() != (family == AF_INET))
+        {
             continue;
         }
         let (extensions, states) = (ExtensionFlags::INFO, states.clone());
-        let socket_id = SocketId { source_port, ..socket_id };
-        let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id };
+        let socket_id = SocketId {
+            source_port,
+            ..socket_id
+        };
+        let request = InetRequest {
+            family,
+            protocol: IPPROTO_TCP,
+            extensions,
+            states,
+            socket_id,
+        };
         for response in socket.list(SockDiagMessage::InetRequest(request))? {
             if let SockDiagMessage::InetResponse(response) = response
                 && addresses.contains(&response.header.socket_id.source_address)
@@ -107,7 +140,9 @@ fn list_at_port<T>(
 
 /// Aborts the connections from some hosts to local servers, and returns their number. It needs `CAP_NET_ADMIN`.
 pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result<usize> {
-    abort(servers, &StateFlags::ESTABLISHED, |peer| hosts.contains(&peer))
+    abort(servers, &StateFlags::ESTABLISHED, |peer| {
+        hosts.contains(&peer)
+    })
 }
 
 /// Closes the listeners of another process, and resets the connections in their queues. It needs `CAP_NET_ADMIN`.
@@ -121,7 +156,10 @@ fn abort(
     has_peer: impl Fn(IpAddr) -> bool,
 ) -> io::Result<usize> {
     let (mut socket, mut count) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, 0);
-    for (family, anything) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
+    for (family, anything) in [
+        (AF_INET, SocketId::new_v4()),
+        (AF_INET6, SocketId::new_v6()),
+    ] {
         let about = |socket_id| {
             SockDiagMessage::InetRequest(InetRequest {
                 family,
@@ -132,7 +170,9 @@ fn abort(
             })
         };
         for response in socket.list(about(anything))? {
-            let SockDiagMessage::InetResponse(response) = response else { continue };
+            let SockDiagMessage::InetResponse(response) = response else {
+                continue;
+            };
             let ends = response.header.socket_id;
             let server = SocketAddr::new(ends.source_address.to_canonical(), ends.source_port);
             if servers.contains(&server) && has_peer(ends.destination_address.to_canonical()) {
@@ -147,7 +187,13 @@ fn abort(
 }
 
 fn tcp_info(response: &InetResponse) -> Option<&[u8]> {
-    response.nlas.iter().find_map(|it| if let Nla::TcpInfo(info) = it { Some(&info[..]) } else { None })
+    response.nlas.iter().find_map(|it| {
+        if let Nla::TcpInfo(info) = it {
+            Some(&info[..])
+        } else {
+            None
+        }
+    })
 }
 
 fn connection(response: &InetResponse) -> Option<OpenConnection> {
@@ -178,16 +224,22 @@ mod tests {
         stream.set_nonblocking(true).unwrap();
         let (local, peer) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
         let deadline = Instant::now() + Duration::from_secs(30);
-        let is_long_silent = |it: &OpenConnection| it.local == local && it.last_ack_age.as_millis() > 450;
+        let is_long_silent =
+            |it: &OpenConnection| it.local == local && it.last_ack_age.as_millis() > 450;
         loop {
             while stream.write(&[0; 4096]).is_ok() {}
-            let is_silent =
-                open_connections(&BTreeSet::from([local.ip()])).unwrap().iter().any(is_long_silent);
+            let is_silent = open_connections(&BTreeSet::from([local.ip()]))
+                .unwrap()
+                .iter()
+                .any(is_long_silent);
             // The peer's kernel answers at most two probes a second, so it ignores an early one.
             if is_silent && last_ack_age(local, peer).unwrap() == Some(Duration::ZERO) {
                 break;
             }
-            assert!(Instant::now() < deadline, "the peer counts as silent between two probes");
+            assert!(
+                Instant::now() < deadline,
+                "the peer counts as silent between two probes"
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -12,8 +12,16 @@ use twinsite_model::{HardwareAddress, InterfaceName};
 
 /// The required capabilities, with their numbers (`include/uapi/linux/capability.h`).
 const NEEDED: [(u32, &str, &str); 3] = [
-    (12, "CAP_NET_ADMIN", "to assign the address to its interface and to block it"),
-    (13, "CAP_NET_RAW", "to announce on the network where the address is"),
+    (
+        12,
+        "CAP_NET_ADMIN",
+        "to assign the address to its interface and to block it",
+    ),
+    (
+        13,
+        "CAP_NET_RAW",
+        "to announce on the network where the address is",
+    ),
     (10, "CAP_NET_BIND_SERVICE", "to listen on ports below 1024"),
 ];
 
@@ -32,7 +40,11 @@ pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
     let look = || {
         let mut address = AddressHandle::open(ip, interface.as_str())?;
         let found = address.interface()?;
-        if found.is_up { address.foreign() } else { Ok(Some(down_message(interface.as_str()))) }
+        if found.is_up {
+            address.foreign()
+        } else {
+            Ok(Some(down_message(interface.as_str())))
+        }
     };
     look().unwrap_or_else(|error| Some(lookup_failure_message(interface.as_str(), &error)))
 }
@@ -58,34 +70,56 @@ pub enum ExpectedHolder {
 }
 
 /// Checks whether this host could hold the address on the interface.
-pub fn preflight_check(ip: IpAddr, interface: &InterfaceName, expected: ExpectedHolder) -> Vec<HostFinding> {
+pub fn preflight_check(
+    ip: IpAddr,
+    interface: &InterfaceName,
+    expected: ExpectedHolder,
+) -> Vec<HostFinding> {
     let mut findings = Vec::new();
     match state_of(ip, interface.as_str()) {
         Ok(state) => {
-            if let Some(holder) = state.answered_by.filter(|_| expected != ExpectedHolder::AnotherHost) {
+            if let Some(holder) = state
+                .answered_by
+                .filter(|_| expected != ExpectedHolder::AnotherHost)
+            {
                 let what = format!(
                     "{ip} is answered for by the host with the hardware address {holder}: remove the address from that host, unless it is the node that owns it now"
                 );
-                findings.push(HostFinding { forbids: false, what });
+                findings.push(HostFinding {
+                    forbids: false,
+                    what,
+                });
             }
             if !state.is_up {
-                findings.push(HostFinding { forbids: true, what: down_message(interface.as_str()) });
+                findings.push(HostFinding {
+                    forbids: true,
+                    what: down_message(interface.as_str()),
+                });
             }
             if !state.hardware {
                 let what = format!(
                     "the interface `{interface}` has no Ethernet address, so the floating IP cannot be announced on it"
                 );
-                findings.push(HostFinding { forbids: false, what });
+                findings.push(HostFinding {
+                    forbids: false,
+                    what,
+                });
             }
             if let Some(what) = state.foreign {
                 // A node cannot remove a foreign assignment, and refuses to start.
                 let what = format!("{ip} is on this host now: {what}");
-                findings.push(HostFinding { forbids: true, what });
+                findings.push(HostFinding {
+                    forbids: true,
+                    what,
+                });
             } else if state.has_address && expected != ExpectedHolder::ThisHost {
                 let what = format!(
                     "{ip} is on this host now: unless a twinsite node holds it here, remove it from the network configuration"
                 );
-                findings.push(HostFinding { forbids: false, what });
+                findings.push(HostFinding {
+                    forbids: false,
+                    what,
+                });
             }
         }
         Err(error) => {
@@ -95,8 +129,14 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName, expected: Expected
             });
         }
     }
-    findings.extend(capabilities().into_iter().map(|what| HostFinding { forbids: false, what }));
-    findings.extend(virtual_machine().map(|what| HostFinding { forbids: false, what }));
+    findings.extend(capabilities().into_iter().map(|what| HostFinding {
+        forbids: false,
+        what,
+    }));
+    findings.extend(virtual_machine().map(|what| HostFinding {
+        forbids: false,
+        what,
+    }));
     findings
 }
 
@@ -117,21 +157,31 @@ fn state_of(ip: IpAddr, interface: &str) -> io::Result<State> {
     let (has_address, foreign) = (address.is_assigned()?, address.foreign()?);
     let probe_source = hardware.filter(|_| found.is_up && !has_address);
     // Without the capability the probe fails. The missing capability is reported separately.
-    let answered_by = probe_source.and_then(|hardware| find_responder(ip, found.index, hardware).ok()?);
-    Ok(State { is_up: found.is_up, hardware: hardware.is_some(), has_address, foreign, answered_by })
+    let answered_by =
+        probe_source.and_then(|hardware| find_responder(ip, found.index, hardware).ok()?);
+    Ok(State {
+        is_up: found.is_up,
+        hardware: hardware.is_some(),
+        has_address,
+        foreign,
+        answered_by,
+    })
 }
 
 /// Describes the capabilities that a node needs and this process lacks.
 fn capabilities() -> Vec<String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let Some(effective) = effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()) else {
+    let Some(effective) = effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok())
+    else {
         return vec!["/proc/self/status does not list the capabilities of this process".to_owned()];
     };
     let missing = NEEDED.iter().filter(|(bit, ..)| effective >> bit & 1 == 0);
     missing
         .map(|(_, name, why)| {
-            format!("this process has no {name}, which a node needs {why}; the systemd units grant it")
+            format!(
+                "this process has no {name}, which a node needs {why}; the systemd units grant it"
+            )
         })
         .collect()
 }
@@ -139,7 +189,10 @@ fn capabilities() -> Vec<String> {
 /// Whether this host runs under a hypervisor, as far as its processor says so.
 pub fn is_virtual_machine() -> bool {
     let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let flags = processors.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
+    let flags = processors
+        .lines()
+        .find(|line| line.starts_with("flags"))
+        .unwrap_or_default();
     flags.split_whitespace().any(|flag| flag == "hypervisor")
 }
 
@@ -164,28 +217,49 @@ mod tests {
 
     #[test]
     fn an_obstacle_is_reported_with_its_remedy() {
-        let (ip, lo) = ("192.0.2.7".parse().unwrap(), InterfaceName::new("lo").unwrap());
+        let (ip, lo) = (
+            "192.0.2.7".parse().unwrap(),
+            InterfaceName::new("lo").unwrap(),
+        );
         let missing = obstacle(ip, &InterfaceName::new("nothing7").unwrap()).unwrap();
         assert!(missing.contains("`ip link` lists"), "{missing}");
         assert_eq!(obstacle(ip, &lo), None);
         let configured = obstacle("127.0.0.1".parse().unwrap(), &lo).unwrap();
-        assert!(configured.contains("the network configuration of this host"), "{configured}");
+        assert!(
+            configured.contains("the network configuration of this host"),
+            "{configured}"
+        );
     }
 
     #[test]
     fn reports_blocking_and_non_blocking_findings() {
         let ip = "192.0.2.7".parse().unwrap();
-        let missing = preflight_check(ip, &InterfaceName::new("nothing7").unwrap(), ExpectedHolder::NoHost);
-        assert!(missing[0].forbids && missing[0].what.contains("no interface `nothing7`"), "{missing:?}");
+        let missing = preflight_check(
+            ip,
+            &InterfaceName::new("nothing7").unwrap(),
+            ExpectedHolder::NoHost,
+        );
+        assert!(
+            missing[0].forbids && missing[0].what.contains("no interface `nothing7`"),
+            "{missing:?}"
+        );
         let loopback = preflight_check(
             "127.0.0.1".parse().unwrap(),
             &InterfaceName::new("lo").unwrap(),
             ExpectedHolder::NoHost,
         );
-        let warns_about =
-            |part: &str| loopback.iter().any(|finding| finding.what.contains(part) && !finding.forbids);
+        let warns_about = |part: &str| {
+            loopback
+                .iter()
+                .any(|finding| finding.what.contains(part) && !finding.forbids)
+        };
         assert!(warns_about("no Ethernet address"), "{loopback:?}");
         let configured = loopback.iter().find(|finding| finding.forbids).unwrap();
-        assert!(configured.what.contains("`ip address del 127.0.0.1/8 dev lo`"), "{loopback:?}");
+        assert!(
+            configured
+                .what
+                .contains("`ip address del 127.0.0.1/8 dev lo`"),
+            "{loopback:?}"
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Finds the route that a packet would take. A lookup sends no packet.
 
 use crate::netlink::kernel::routing_message::{
-    RTA_DST, RTA_SRC, RTA_TABLE, RTM_GETROUTE, RTM_GETRULE, RawMessage, RouteEntry, RoutingRule, family,
-    host_prefix,
+    RTA_DST, RTA_SRC, RTA_TABLE, RTM_GETROUTE, RTM_GETRULE, RawMessage, RouteEntry, RoutingRule,
+    family, host_prefix,
 };
 use crate::netlink::kernel::socket::{NetlinkSocket, invalid, is_errno};
 use netlink_packet_route::AddressFamily;
@@ -18,7 +18,12 @@ use std::net::IpAddr;
 /// The table of the host's own addresses (`RT_TABLE_LOCAL`).
 const LOCAL_TABLE: u32 = 255;
 /// The kernel's errors for no route, and for the types `unreachable`, `blackhole` and `prohibit`.
-const NO_ROUTE: [Errno; 4] = [Errno::NETUNREACH, Errno::HOSTUNREACH, Errno::INVAL, Errno::ACCESS];
+const NO_ROUTE: [Errno; 4] = [
+    Errno::NETUNREACH,
+    Errno::HOSTUNREACH,
+    Errno::INVAL,
+    Errno::ACCESS,
+];
 
 /// Returns the kernel's route for a packet, with all its next hops.
 pub(crate) fn kernel_route(
@@ -26,7 +31,11 @@ pub(crate) fn kernel_route(
     source: Option<IpAddr>,
     destination: IpAddr,
 ) -> io::Result<Option<RouteEntry>> {
-    let with_table = if destination.is_ipv4() { RouteFlags::LookupTable } else { RouteFlags::empty() };
+    let with_table = if destination.is_ipv4() {
+        RouteFlags::LookupTable
+    } else {
+        RouteFlags::empty()
+    };
     let header = RouteHeader {
         address_family: family(destination),
         destination_prefix_length: host_prefix(destination),
@@ -35,24 +44,43 @@ pub(crate) fn kernel_route(
         ..RouteHeader::default()
     };
     let request = RawMessage::new(RTM_GETROUTE, &header).with_address(RTA_DST, destination);
-    let request = source.into_iter().fold(request, |request, source| request.with_address(RTA_SRC, source));
+    let request = source.into_iter().fold(request, |request, source| {
+        request.with_address(RTA_SRC, source)
+    });
     match socket.get(request) {
         Err(error) if NO_ROUTE.iter().any(|errno| is_errno(&error, *errno)) => Ok(None),
-        found => found?.pop().map(|route| RouteEntry::decode(&route.payload).map_err(invalid)).transpose(),
+        found => found?
+            .pop()
+            .map(|route| RouteEntry::decode(&route.payload).map_err(invalid))
+            .transpose(),
     }
 }
 
 /// Lists the routing rules of a family, in the order in which they apply.
-pub(crate) fn list_rules(socket: &mut NetlinkSocket, family: AddressFamily) -> io::Result<Vec<RoutingRule>> {
-    let request = RawMessage::new(RTM_GETRULE, &RuleHeader { family, ..RuleHeader::default() });
+pub(crate) fn list_rules(
+    socket: &mut NetlinkSocket,
+    family: AddressFamily,
+) -> io::Result<Vec<RoutingRule>> {
+    let request = RawMessage::new(
+        RTM_GETRULE,
+        &RuleHeader {
+            family,
+            ..RuleHeader::default()
+        },
+    );
     let found: Vec<RawMessage> = match socket.list(request) {
         // The kernel has no policy routing.
-        Err(error) if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) => {
+        Err(error)
+            if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) =>
+        {
             Vec::new()
         }
         found => found?,
     };
-    found.iter().map(|rule| RoutingRule::decode(&rule.payload).map_err(invalid)).collect()
+    found
+        .iter()
+        .map(|rule| RoutingRule::decode(&rule.payload).map_err(invalid))
+        .collect()
 }
 
 /// Lists the routes of one table.
@@ -61,14 +89,21 @@ pub(crate) fn list_routes(
     address_family: AddressFamily,
     table: u32,
 ) -> io::Result<Vec<RouteEntry>> {
-    let header = RouteHeader { address_family, ..RouteHeader::default() };
+    let header = RouteHeader {
+        address_family,
+        ..RouteHeader::default()
+    };
     let found: Vec<RawMessage> =
         match socket.list(RawMessage::new(RTM_GETROUTE, &header).with_number(RTA_TABLE, table)) {
             Err(error) if is_errno(&error, Errno::NOENT) => Vec::new(),
             found => found?,
         };
-    let routes = found.iter().map(|route| RouteEntry::decode(&route.payload).map_err(invalid));
-    routes.filter(|route| !route.as_ref().is_ok_and(|route| route.table != table)).collect()
+    let routes = found
+        .iter()
+        .map(|route| RouteEntry::decode(&route.payload).map_err(invalid));
+    routes
+        .filter(|route| !route.as_ref().is_ok_and(|route| route.table != table))
+        .collect()
 }
 
 /// The IPv4 routes to one destination, for source addresses that the host does not have.
@@ -86,9 +121,16 @@ impl PolicyRoutes {
     pub(crate) fn read(socket: &mut NetlinkSocket, destination: IpAddr) -> io::Result<Self> {
         let without_source = kernel_route(socket, None, destination)?;
         // This avoids listing the main table, which may hold all routes of the Internet.
-        let known = without_source.iter().map(|route| (route.table, Some(route.clone())));
+        let known = without_source
+            .iter()
+            .map(|route| (route.table, Some(route.clone())));
         let tables = known.chain([(LOCAL_TABLE, None)]).collect();
-        Ok(Self { destination, rules: list_rules(socket, family(destination))?, without_source, tables })
+        Ok(Self {
+            destination,
+            rules: list_rules(socket, family(destination))?,
+            without_source,
+            tables,
+        })
     }
 
     pub(crate) fn route(
@@ -100,7 +142,11 @@ impl PolicyRoutes {
             return Ok(self.without_source.clone());
         }
         let mut priority_min = 0;
-        for rule in self.rules.iter().filter(|rule| rule.matches(source, self.destination)) {
+        for rule in self
+            .rules
+            .iter()
+            .filter(|rule| rule.matches(source, self.destination))
+        {
             match rule.action {
                 _ if rule.priority < priority_min => {}
                 RuleAction::Nop => {}
@@ -108,16 +154,17 @@ impl PolicyRoutes {
                 RuleAction::ToTable => {
                     let route = match self.tables.entry(rule.table) {
                         Entry::Occupied(known) => known.into_mut(),
-                        Entry::Vacant(new) => new.insert(best_route(socket, rule.table, self.destination)?),
+                        Entry::Vacant(new) => {
+                            new.insert(best_route(socket, rule.table, self.destination)?)
+                        }
                     };
                     let is_suppressed = |route: &RouteEntry| {
                         route.kind == RouteType::Unicast
                             && Some(route.destination.length) <= rule.suppressed_length
                     };
-                    if route
-                        .as_ref()
-                        .is_some_and(|route| route.kind != RouteType::Throw && !is_suppressed(route))
-                    {
+                    if route.as_ref().is_some_and(|route| {
+                        route.kind != RouteType::Throw && !is_suppressed(route)
+                    }) {
                         return Ok(route.clone());
                     }
                 }
@@ -128,7 +175,11 @@ impl PolicyRoutes {
     }
 }
 
-fn best_route(socket: &mut NetlinkSocket, table: u32, destination: IpAddr) -> io::Result<Option<RouteEntry>> {
+fn best_route(
+    socket: &mut NetlinkSocket,
+    table: u32,
+    destination: IpAddr,
+) -> io::Result<Option<RouteEntry>> {
     let routes = list_routes(socket, family(destination), table)?.into_iter();
     let is_live = |route: &RouteEntry| route.kind != RouteType::Unicast || !route.hops.is_empty();
     let matching = routes.filter(|route| route.destination.contains(destination) && is_live(route));

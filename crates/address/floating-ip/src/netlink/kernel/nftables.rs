@@ -4,8 +4,8 @@ use super::socket::{NetlinkSocket, encode, is_errno};
 use crate::netlink::fence::rule_label::RuleLabel;
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_REQUEST};
 use netlink_packet_netfilter::nftables::{
-    NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetMessage, TableAttribute, TableFlags,
-    TableMessage,
+    NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetMessage, TableAttribute,
+    TableFlags, TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
@@ -49,7 +49,11 @@ impl From<Vec<Change>> for Batch {
         let mut batch = Self::default();
         for (family, inner, flags) in changes {
             batch.last = batch.bytes.len();
-            encode(message(family, inner), NLM_F_REQUEST | flags, &mut batch.bytes);
+            encode(
+                message(family, inner),
+                NLM_F_REQUEST | flags,
+                &mut batch.bytes,
+            );
         }
         batch
     }
@@ -61,17 +65,28 @@ pub(crate) fn commit(
     generation: Option<u32>,
     changes: impl Into<Batch>,
 ) -> io::Result<()> {
-    let Batch { bytes: mut changes, last } = changes.into();
+    let Batch {
+        bytes: mut changes,
+        last,
+    } = changes.into();
     // The kernel responds after the whole batch, so one acknowledgement is enough.
-    let flags = changes.get_mut(last + FLAGS_AT..).and_then(|rest| rest.first_chunk_mut());
+    let flags = changes
+        .get_mut(last + FLAGS_AT..)
+        .and_then(|rest| rest.first_chunk_mut());
     let Some(flags) = flags else { return Ok(()) };
     *flags = (u16::from_ne_bytes(*flags) | NLM_F_ACK).to_ne_bytes();
-    let generation =
-        generation.map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
-    let begin =
-        ControlMessage::Other { message_type: BATCH_BEGIN, attributes: generation.into_iter().collect() };
-    let control =
-        |what| NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES), what);
+    let generation = generation
+        .map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
+    let begin = ControlMessage::Other {
+        message_type: BATCH_BEGIN,
+        attributes: generation.into_iter().collect(),
+    };
+    let control = |what| {
+        NetfilterMessage::new(
+            NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES),
+            what,
+        )
+    };
     let mut bytes = Vec::new();
     encode(control(begin), NLM_F_REQUEST, &mut bytes);
     bytes.append(&mut changes);
@@ -80,8 +95,13 @@ pub(crate) fn commit(
 }
 
 /// Returns the names of all tables of a family.
-pub(crate) fn table_names(line: &mut NetlinkSocket, family: NetfilterProtoFamily) -> io::Result<Vec<String>> {
-    let all = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
+pub(crate) fn table_names(
+    line: &mut NetlinkSocket,
+    family: NetfilterProtoFamily,
+) -> io::Result<Vec<String>> {
+    let all = NfTablesMessage::GetTable(TableMessage {
+        attributes: Vec::new(),
+    });
     let tables: Vec<NetfilterMessage> = line.list(message(family, all))?;
     let attributes = tables.into_iter().flat_map(|table| match table.inner {
         NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) => table.attributes,
@@ -100,10 +120,15 @@ pub(crate) fn labels(
     family: NetfilterProtoFamily,
     table: &str,
 ) -> io::Result<Vec<RuleLabel>> {
-    let of_table = RuleMessage { attributes: vec![RuleAttribute::Table(table.to_owned())] };
+    let of_table = RuleMessage {
+        attributes: vec![RuleAttribute::Table(table.to_owned())],
+    };
     match line.list::<RuleLabel>(message(family, NfTablesMessage::GetRule(of_table))) {
         Err(error) if is_errno(&error, Errno::NOENT) => Ok(Vec::new()),
-        rules => Ok(rules?.into_iter().filter(|rule| rule.table == table).collect()),
+        rules => Ok(rules?
+            .into_iter()
+            .filter(|rule| rule.table == table)
+            .collect()),
     }
 }
 
@@ -114,8 +139,14 @@ pub(crate) fn has_set(
     table: &str,
     set: &str,
 ) -> io::Result<bool> {
-    let attributes = vec![SetAttribute::Table(table.to_owned()), SetAttribute::Name(set.to_owned())];
-    match line.look_up(message(family, NfTablesMessage::GetSet(SetMessage { attributes }))) {
+    let attributes = vec![
+        SetAttribute::Table(table.to_owned()),
+        SetAttribute::Name(set.to_owned()),
+    ];
+    match line.look_up(message(
+        family,
+        NfTablesMessage::GetSet(SetMessage { attributes }),
+    )) {
         Err(error) if is_errno(&error, Errno::NOENT) => Ok(false),
         found => found.map(|()| true),
     }
@@ -148,7 +179,9 @@ pub(crate) fn comment(text: &str) -> Vec<u8> {
 
 /// The table with this name.
 pub(crate) fn named(table: &str) -> TableMessage {
-    TableMessage { attributes: vec![TableAttribute::Name(table.to_owned())] }
+    TableMessage {
+        attributes: vec![TableAttribute::Name(table.to_owned())],
+    }
 }
 
 pub(crate) fn message(family: NetfilterProtoFamily, inner: NfTablesMessage) -> NetfilterMessage {

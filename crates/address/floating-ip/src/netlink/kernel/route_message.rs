@@ -42,17 +42,27 @@ pub(crate) struct Link {
 impl Link {
     /// Returns the query for the interface with this name.
     pub(crate) fn named(name: &str) -> Self {
-        Self { name: Some(name.to_owned()), ..Self::default() }
+        Self {
+            name: Some(name.to_owned()),
+            ..Self::default()
+        }
     }
 
     /// Returns the query for the interface with this index.
     pub(crate) fn numbered(index: u32) -> Self {
-        Self { header: LinkHeader { index, ..LinkHeader::default() }, ..Self::default() }
+        Self {
+            header: LinkHeader {
+                index,
+                ..LinkHeader::default()
+            },
+            ..Self::default()
+        }
     }
 
     /// Whether the link can carry packets. `IFF_RUNNING` would show that up to a second later.
     pub(crate) fn has_carrier(&self) -> bool {
-        self.header.flags.contains(LinkFlags::LowerUp) && !self.header.flags.contains(LinkFlags::Dormant)
+        self.header.flags.contains(LinkFlags::LowerUp)
+            && !self.header.flags.contains(LinkFlags::Dormant)
     }
 }
 
@@ -82,7 +92,10 @@ impl RouteMessage {
             Self::GetLink(link) | Self::NewLink(link) => {
                 append(&link.header);
                 if let Some(name) = &link.name {
-                    append(&DefaultNla::new(IFLA_IFNAME, format!("{name}\0").into_bytes()));
+                    append(&DefaultNla::new(
+                        IFLA_IFNAME,
+                        format!("{name}\0").into_bytes(),
+                    ));
                 }
             }
             Self::GetAddress(address) | Self::NewAddress(address) | Self::DelAddress(address) => {
@@ -141,9 +154,16 @@ impl NetlinkDeserializable for RouteMessage {
 fn address(payload: &[u8]) -> Result<AddressMessage, DecodeError> {
     let mut message = AddressMessage::default();
     message.header = AddressHeader::parse(payload)?;
-    for attribute in NlasIterator::new(payload.get(message.header.buffer_len()..).unwrap_or_default()) {
+    for attribute in NlasIterator::new(
+        payload
+            .get(message.header.buffer_len()..)
+            .unwrap_or_default(),
+    ) {
         let attribute = attribute?;
-        match (attribute.kind(), routing_message::address(attribute.value())) {
+        match (
+            attribute.kind(),
+            routing_message::address(attribute.value()),
+        ) {
             (IFA_ADDRESS, Some(ip)) => message.attributes.push(AddressAttribute::Address(ip)),
             (IFA_LOCAL, Some(ip)) => message.attributes.push(AddressAttribute::Local(ip)),
             _ => {}
@@ -153,8 +173,12 @@ fn address(payload: &[u8]) -> Result<AddressMessage, DecodeError> {
 }
 
 fn link(payload: &[u8]) -> Result<Link, DecodeError> {
-    let mut link = Link { header: LinkHeader::parse(payload)?, ..Link::default() };
-    for attribute in NlasIterator::new(payload.get(link.header.buffer_len()..).unwrap_or_default()) {
+    let mut link = Link {
+        header: LinkHeader::parse(payload)?,
+        ..Link::default()
+    };
+    for attribute in NlasIterator::new(payload.get(link.header.buffer_len()..).unwrap_or_default())
+    {
         let attribute = attribute?;
         match attribute.kind() {
             IFLA_ADDRESS => link.hardware = attribute.value().try_into().ok(),
@@ -162,8 +186,11 @@ fn link(payload: &[u8]) -> Result<Link, DecodeError> {
                 link.carrier_changes = attribute.value().try_into().map_or(0, u32::from_ne_bytes);
             }
             IFLA_IFNAME => {
-                link.name =
-                    Some(String::from_utf8_lossy(attribute.value()).trim_end_matches('\0').to_owned());
+                link.name = Some(
+                    String::from_utf8_lossy(attribute.value())
+                        .trim_end_matches('\0')
+                        .to_owned(),
+                );
             }
             _ => {}
         }
@@ -194,7 +221,10 @@ mod tests {
     #[test]
     fn a_link_has_its_index_name_and_hardware_address() {
         let link = link(&sample()).unwrap();
-        assert_eq!((link.header.index, link.name.as_deref(), link.hardware), (7, Some("eth0"), Some([2; 6])));
+        assert_eq!(
+            (link.header.index, link.name.as_deref(), link.hardware),
+            (7, Some("eth0"), Some([2; 6]))
+        );
     }
 
     fn assignment(ip: &str) -> AddressMessage {
@@ -208,8 +238,13 @@ mod tests {
     fn an_assignment_keeps_its_header_and_addresses() {
         for expected in ["192.0.2.7", "2001:db8::7"].map(assignment) {
             let mut labelled = expected.clone();
-            labelled.attributes.insert(1, AddressAttribute::Label("eth".to_owned())); // four bytes, like an address
-            assert_eq!(address(&RouteMessage::NewAddress(labelled).encode()).unwrap(), expected);
+            labelled
+                .attributes
+                .insert(1, AddressAttribute::Label("eth".to_owned())); // four bytes, like an address
+            assert_eq!(
+                address(&RouteMessage::NewAddress(labelled).encode()).unwrap(),
+                expected
+            );
         }
     }
 

@@ -65,14 +65,22 @@ pub(crate) struct RawMessage {
 
 impl RawMessage {
     pub(crate) fn new(kind: u16, header: &dyn Emitable) -> Self {
-        Self { kind, payload: Vec::new() }.append(header)
+        Self {
+            kind,
+            payload: Vec::new(),
+        }
+        .append(header)
     }
 
     /// Begins the request to add or delete a routing rule. systemd-networkd deletes foreign rules, except the kernel's.
     pub(crate) fn own_rule(kind: u16, header: &RuleHeader) -> Self {
         let message = Self::new(kind, header);
         // Without a protocol, a deletion also finds the rule of an earlier version.
-        if kind == RTM_NEWRULE { message.with_bytes(FRA_PROTOCOL, vec![RTPROT_KERNEL]) } else { message }
+        if kind == RTM_NEWRULE {
+            message.with_bytes(FRA_PROTOCOL, vec![RTPROT_KERNEL])
+        } else {
+            message
+        }
     }
 
     pub(crate) fn with_number(self, attribute: u16, number: u32) -> Self {
@@ -116,7 +124,10 @@ impl NetlinkSerializable for RawMessage {
 impl NetlinkDeserializable for RawMessage {
     type Error = Infallible;
     fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, Infallible> {
-        Ok(Self { kind: header.message_type, payload: payload.to_vec() })
+        Ok(Self {
+            kind: header.message_type,
+            payload: payload.to_vec(),
+        })
     }
 }
 
@@ -131,10 +142,17 @@ impl Selector {
     /// Returns the network of this length that contains the address.
     pub(crate) fn network(address: IpAddr, length: u8) -> Self {
         let base = match address {
-            IpAddr::V4(it) => IpAddr::V4((it.to_bits() & !u32::MAX.unbounded_shr(length.into())).into()),
-            IpAddr::V6(it) => IpAddr::V6((it.to_bits() & !u128::MAX.unbounded_shr(length.into())).into()),
+            IpAddr::V4(it) => {
+                IpAddr::V4((it.to_bits() & !u32::MAX.unbounded_shr(length.into())).into())
+            }
+            IpAddr::V6(it) => {
+                IpAddr::V6((it.to_bits() & !u128::MAX.unbounded_shr(length.into())).into())
+            }
         };
-        Self { base: Some(base), length }
+        Self {
+            base: Some(base),
+            length,
+        }
     }
 
     pub(crate) fn contains(self, address: IpAddr) -> bool {
@@ -177,7 +195,10 @@ impl RouteEntry {
         let mut route = Self {
             kind: header.kind,
             table: header.table.into(),
-            destination: Selector { base: None, length: header.destination_prefix_length },
+            destination: Selector {
+                base: None,
+                length: header.destination_prefix_length,
+            },
             metric: 0,
             hops: Vec::new(),
         };
@@ -188,7 +209,10 @@ impl RouteEntry {
                 RTA_PRIORITY => route.metric = number(value),
                 RTA_TABLE => route.table = number(value),
                 RTA_OIF if !header.flags.contains(RouteFlags::Dead) => {
-                    route.hops.push(NextHop { interface: number(value), gateway: gateway(&attributes) });
+                    route.hops.push(NextHop {
+                        interface: number(value),
+                        gateway: gateway(&attributes),
+                    });
                 }
                 RTA_MULTIPATH => route.hops.extend(next_hops(value)?),
                 _ => {}
@@ -200,12 +224,19 @@ impl RouteEntry {
 
 fn next_hops(mut bytes: &[u8]) -> Result<Vec<NextHop>, DecodeError> {
     let mut hops = Vec::new();
-    while let Some(&[low, high, flags, _weight, ref interface @ ..]) = bytes.first_chunk::<NEXT_HOP_BYTES>() {
+    while let Some(&[low, high, flags, _weight, ref interface @ ..]) =
+        bytes.first_chunk::<NEXT_HOP_BYTES>()
+    {
         let length = usize::from(u16::from_ne_bytes([low, high])).max(NEXT_HOP_BYTES);
-        let (hop, rest) = bytes.split_at_checked(length).ok_or("a next hop is truncated")?;
+        let (hop, rest) = bytes
+            .split_at_checked(length)
+            .ok_or("a next hop is truncated")?;
         if !RouteFlags::from_bits_retain(flags.into()).contains(RouteFlags::Dead) {
             let gateway = gateway(&attributes(hop, NEXT_HOP_BYTES)?);
-            hops.push(NextHop { interface: number(interface), gateway });
+            hops.push(NextHop {
+                interface: number(interface),
+                gateway,
+            });
         }
         bytes = rest;
     }
@@ -245,8 +276,14 @@ impl RoutingRule {
             action: header.action,
             table: header.table.into(),
             target: 0,
-            source: Selector { base: None, length: header.src_len },
-            destination: Selector { base: None, length: header.dst_len },
+            source: Selector {
+                base: None,
+                length: header.src_len,
+            },
+            destination: Selector {
+                base: None,
+                length: header.dst_len,
+            },
             suppressed_length: None,
             has_other_selector: header.tos != 0,
             is_inverted: header.flags.contains(RuleFlags::Invert),
@@ -288,7 +325,11 @@ impl NeighbourEntry {
     pub(crate) fn decode(payload: &[u8]) -> Result<Self, DecodeError> {
         let header = NeighbourHeader::parse(payload)?;
         let is_managed = header.flags.contains(NeighbourFlags::ExtLearned);
-        let mut entry = Self { state: header.state, confirmation_age: Duration::MAX, is_managed };
+        let mut entry = Self {
+            state: header.state,
+            confirmation_age: Duration::MAX,
+            is_managed,
+        };
         for (kind, value) in attributes(payload, header.buffer_len())? {
             match kind {
                 NDA_CACHEINFO => entry.confirmation_age = CLOCK_TICK * number(&value),
@@ -301,7 +342,11 @@ impl NeighbourEntry {
 }
 
 pub(crate) const fn family(address: IpAddr) -> AddressFamily {
-    if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
+    if address.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    }
 }
 
 /// Returns the prefix length of a single host.
@@ -321,7 +366,8 @@ fn number(value: &[u8]) -> u32 {
 
 pub(crate) fn address(value: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(value).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
+    v4.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from))
+        .ok()
 }
 
 #[cfg(test)]
@@ -335,29 +381,54 @@ mod tests {
     /// A route with a live next hop on interface 7, and a dead one on interface 8.
     fn multipath() -> Vec<u8> {
         let hop = |flags: u8, interface: u32| {
-            let gateway = [&8_u16.to_ne_bytes()[..], &RTA_GATEWAY.to_ne_bytes(), &GATEWAY].concat();
-            [&16_u16.to_ne_bytes()[..], &[flags, 0], &interface.to_ne_bytes(), &gateway].concat()
+            let gateway = [
+                &8_u16.to_ne_bytes()[..],
+                &RTA_GATEWAY.to_ne_bytes(),
+                &GATEWAY,
+            ]
+            .concat();
+            [
+                &16_u16.to_ne_bytes()[..],
+                &[flags, 0],
+                &interface.to_ne_bytes(),
+                &gateway,
+            ]
+            .concat()
         };
         let hops = DefaultNla::new(RTA_MULTIPATH, [hop(0, 7), hop(1, 8)].concat());
-        RawMessage::new(0, &RouteHeader::default()).with_number(RTA_TABLE, 1_000).append(&hops).payload
+        RawMessage::new(0, &RouteHeader::default())
+            .with_number(RTA_TABLE, 1_000)
+            .append(&hops)
+            .payload
     }
 
     fn source_rule() -> RawMessage {
-        let header = RuleHeader { src_len: 24, ..RuleHeader::default() };
+        let header = RuleHeader {
+            src_len: 24,
+            ..RuleHeader::default()
+        };
         RawMessage::new(0, &header).with_address(FRA_SRC, [192, 0, 2, 0].into())
     }
 
     #[test]
     fn a_route_has_only_its_live_next_hops() {
         let route = RouteEntry::decode(&multipath()).unwrap();
-        assert_eq!(route.hops, [NextHop { interface: 7, gateway: Some(GATEWAY.into()) }]);
+        assert_eq!(
+            route.hops,
+            [NextHop {
+                interface: 7,
+                gateway: Some(GATEWAY.into())
+            }]
+        );
         assert_eq!(route.table, 1_000);
     }
 
     #[test]
     fn a_rule_matches_by_its_source_unless_it_needs_a_mark() {
         let matches = |rule: RawMessage, source: [u8; 4]| {
-            RoutingRule::decode(&rule.payload).unwrap().matches(source.into(), GATEWAY.into())
+            RoutingRule::decode(&rule.payload)
+                .unwrap()
+                .matches(source.into(), GATEWAY.into())
         };
         assert!(matches(source_rule(), [192, 0, 2, 255]));
         assert!(!matches(source_rule(), [192, 0, 3, 0]));

@@ -98,7 +98,11 @@ impl NetlinkSocket {
         // Discard unread responses to earlier requests. Responses thus need no sequence numbers.
         while self.receive()?.is_some() {}
         let sent = self.socket.send(bytes, 0)?;
-        if sent == bytes.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
+        if sent == bytes.len() {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::WriteZero.into())
+        }
     }
 
     /// Reads all responses up to the kernel's final message.
@@ -110,7 +114,9 @@ impl NetlinkSocket {
             for payload in decode(&datagram)? {
                 match payload {
                     NetlinkPayload::InnerMessage(inner) => found.push(inner),
-                    NetlinkPayload::Done(done) if done.code < 0 => failed = failed.or(Some(done.code)),
+                    NetlinkPayload::Done(done) if done.code < 0 => {
+                        failed = failed.or(Some(done.code))
+                    }
                     NetlinkPayload::Done(_) => over = true,
                     NetlinkPayload::Error(error) => match error.code {
                         Some(code) => failed = failed.or(Some(code.get())),
@@ -126,7 +132,9 @@ impl NetlinkSocket {
         match failed {
             Some(code) => Err(io::Error::from_raw_os_error(code.abs())),
             None if over => Ok(found),
-            None => Err(io::Error::other("the kernel did not confirm that the request is done")),
+            None => Err(io::Error::other(
+                "the kernel did not confirm that the request is done",
+            )),
         }
     }
 
@@ -161,7 +169,10 @@ impl NetlinkDeserializable for UndecodedMessage {
 
 /// Appends a message to `bytes`.
 pub(crate) fn encode<M: NetlinkSerializable>(message: M, flags: u16, bytes: &mut Vec<u8>) {
-    let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(message));
+    let mut message = NetlinkMessage::new(
+        NetlinkHeader::default(),
+        NetlinkPayload::InnerMessage(message),
+    );
     message.header.flags = flags;
     message.finalize();
     let begin = bytes.len();

@@ -87,8 +87,10 @@ impl LinkWatch {
     /// Returns the interface once after each change, as soon as it has a carrier.
     fn take_change(&self) -> Option<Interface> {
         let mut state = self.0.lock();
-        let changed =
-            state.interface.clone().filter(|interface| state.has_changed && interface.has_carrier)?;
+        let changed = state
+            .interface
+            .clone()
+            .filter(|interface| state.has_changed && interface.has_carrier)?;
         state.has_changed = false;
         Some(changed)
     }
@@ -105,8 +107,15 @@ pub(crate) struct AddressAnnouncer {
 
 impl AddressAnnouncer {
     pub(crate) fn new(address: IpAddr, interface: &Interface, link: LinkWatch) -> Self {
-        let Interface { index, hardware, .. } = link.take_change().unwrap_or_else(|| interface.clone());
-        Self { address, link, index, hardware }
+        let Interface {
+            index, hardware, ..
+        } = link.take_change().unwrap_or_else(|| interface.clone());
+        Self {
+            address,
+            link,
+            index,
+            hardware,
+        }
     }
 
     /// Announces the address, often at first and then periodically. Starts again when the link returns or changes,
@@ -124,11 +133,18 @@ impl AddressAnnouncer {
         let may = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
         let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
-        let schedule =
-            || BURST.into_iter().chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times)).peekable();
+        let schedule = || {
+            BURST
+                .into_iter()
+                .chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times))
+                .peekable()
+        };
         let mut due = schedule();
         while let Some(unblocked) = is_unblocked() {
-            if let Some(Interface { index, hardware, .. }) = self.link.take_change() {
+            if let Some(Interface {
+                index, hardware, ..
+            }) = self.link.take_change()
+            {
                 (began, due) = (Instant::now(), schedule());
                 if (self.index, self.hardware) != (index, hardware) {
                     (self.index, self.hardware) = (index, hardware);
@@ -152,19 +168,38 @@ impl AddressAnnouncer {
             }
             // The first announcements leave the network to the clients, so they carry no probe.
             if let Some(listening) = listening.as_mut().filter(|_| unblocked)
-                && let Err(error) =
-                    check_for_conflicts(listening, &self.link, is_due && began.elapsed() >= FIRST_PROBE)
+                && let Err(error) = check_for_conflicts(
+                    listening,
+                    &self.link,
+                    is_due && began.elapsed() >= FIRST_PROBE,
+                )
             {
                 tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
             }
-            foreign_host(listening.as_ref().and_then(ConflictDetector::conflicting_host));
+            foreign_host(
+                listening
+                    .as_ref()
+                    .and_then(ConflictDetector::conflicting_host),
+            );
             let is_busy = !unblocked
                 || tickling.is_sending()
-                || listening.as_ref().is_some_and(ConflictDetector::has_suspect);
+                || listening
+                    .as_ref()
+                    .is_some_and(ConflictDetector::has_suspect);
             let announcement = due.peek().map(|due| due.saturating_sub(began.elapsed()));
-            let round = tickling.next_round().map(|round| round.saturating_sub(taken_over.elapsed()));
-            let idle = announcement.into_iter().chain(round).min().unwrap_or(IDLE_LOOK_EVERY);
-            thread::park_timeout(if is_busy { LOOK_EVERY } else { idle.min(IDLE_LOOK_EVERY) });
+            let round = tickling
+                .next_round()
+                .map(|round| round.saturating_sub(taken_over.elapsed()));
+            let idle = announcement
+                .into_iter()
+                .chain(round)
+                .min()
+                .unwrap_or(IDLE_LOOK_EVERY);
+            thread::park_timeout(if is_busy {
+                LOOK_EVERY
+            } else {
+                idle.min(IDLE_LOOK_EVERY)
+            });
         }
         foreign_host(None); // the next holder probes again
     }
@@ -186,12 +221,20 @@ impl AddressAnnouncer {
     }
 }
 
-fn check_for_conflicts(listening: &mut ConflictDetector, link: &LinkWatch, is_due: bool) -> io::Result<()> {
+fn check_for_conflicts(
+    listening: &mut ConflictDetector,
+    link: &LinkWatch,
+    is_due: bool,
+) -> io::Result<()> {
     // One frame is enough to lead the router to the other host.
     if listening.receive()? {
         link.request_announcement();
     }
-    if is_due || listening.is_probe_due() { listening.send_probe() } else { Ok(()) }
+    if is_due || listening.is_probe_due() {
+        listening.send_probe()
+    } else {
+        Ok(())
+    }
 }
 
 fn gratuitous_arp(
@@ -219,7 +262,12 @@ fn arp_message(address: Ipv4Addr, hardware: [u8; 6], operation: u8) -> Vec<u8> {
     .concat()
 }
 
-fn advertise(address: Ipv6Addr, index: u32, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
+fn advertise(
+    address: Ipv6Addr,
+    index: u32,
+    hardware: [u8; 6],
+    may: &dyn Fn() -> bool,
+) -> io::Result<()> {
     let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
     socket.set_multicast_hops_v6(HOPS)?;
     socket.set_multicast_if_v6(index)?;
@@ -230,7 +278,9 @@ fn advertise(address: Ipv6Addr, index: u32, hardware: [u8; 6], may: &dyn Fn() ->
         return Ok(());
     }
     // The kernel fills in the checksum (RFC 3542, section 3.1).
-    socket.send_to(&advertisement(address, hardware), &SockAddr::from(to)).map(drop)
+    socket
+        .send_to(&advertisement(address, hardware), &SockAddr::from(to))
+        .map(drop)
 }
 
 fn advertisement(address: Ipv6Addr, hardware: [u8; 6]) -> Vec<u8> {
@@ -253,9 +303,18 @@ mod tests {
     #[test]
     fn a_gratuitous_arp_has_the_address_twice() {
         let frame = arp_message(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 1);
-        let expected = [&[0, 1, 8, 0, 6, 4, 0, 1][..], &HARDWARE, &[192, 0, 2, 7], &[0; 6], &[192, 0, 2, 7]];
+        let expected = [
+            &[0, 1, 8, 0, 6, 4, 0, 1][..],
+            &HARDWARE,
+            &[192, 0, 2, 7],
+            &[0; 6],
+            &[192, 0, 2, 7],
+        ];
         assert_eq!(frame, expected.concat());
-        assert_eq!(arp_message(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 2)[18..24], HARDWARE);
+        assert_eq!(
+            arp_message(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 2)[18..24],
+            HARDWARE
+        );
     }
 
     #[test]

@@ -51,7 +51,9 @@ impl ArpSubscription {
         let mut sockets = SOCKETS.lock();
         sockets.retain(|_, socket| socket.strong_count() > 0);
         let known = sockets.entry((network_namespace(), interface)).or_default();
-        let socket = known.upgrade().map_or_else(|| ArpSocket::open(interface), Ok)?;
+        let socket = known
+            .upgrade()
+            .map_or_else(|| ArpSocket::open(interface), Ok)?;
         *known = Arc::downgrade(&socket);
         let (inbox, mut shared) = (Arc::default(), socket.lock());
         // Earlier messages may come from the former owner.
@@ -68,7 +70,9 @@ impl ArpSubscription {
         if !may() {
             return Ok(());
         }
-        sender.send_to(message, None).unwrap_or(Err(io::ErrorKind::WriteZero.into()))
+        sender
+            .send_to(message, None)
+            .unwrap_or(Err(io::ErrorKind::WriteZero.into()))
     }
 
     /// Returns the messages that have arrived since the last call.
@@ -85,7 +89,14 @@ impl ArpSocket {
         receiver.set_nonblocking(true)?;
         // The library binds the socket to the index, and sends to the hardware address.
         let (name, description, mac) = (String::new(), String::new(), Some(MacAddr::broadcast()));
-        let destination = NetworkInterface { name, description, index, mac, ips: Vec::new(), flags: 0 };
+        let destination = NetworkInterface {
+            name,
+            description,
+            index,
+            mac,
+            ips: Vec::new(),
+            flags: 0,
+        };
         let config = Config {
             channel_type: ChannelType::Layer3(ETHERTYPE_ARP),
             socket_fd: Some(receiver.try_clone()?.into_raw_fd()),
@@ -96,7 +107,11 @@ impl ArpSocket {
         let Channel::Ethernet(sender, _) = pnet_datalink::channel(&destination, config)? else {
             return Err(io::Error::other("the interface has no link layer"));
         };
-        Ok(Arc::new(Mutex::new(Self { receiver, sender, inboxes: Vec::new() })))
+        Ok(Arc::new(Mutex::new(Self {
+            receiver,
+            sender,
+            inboxes: Vec::new(),
+        })))
     }
 
     fn distribute(&self) -> io::Result<()> {
@@ -110,8 +125,10 @@ impl ArpSocket {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
-            let subscribers =
-                self.inboxes.iter().filter(|(sender, _)| message[SENDER_AT..].starts_with(&sender.octets()));
+            let subscribers = self
+                .inboxes
+                .iter()
+                .filter(|(sender, _)| message[SENDER_AT..].starts_with(&sender.octets()));
             for inbox in subscribers.filter_map(|(_, inbox)| inbox.upgrade()) {
                 let mut inbox = inbox.lock();
                 if inbox.len() < INBOX_MAX {

@@ -66,7 +66,12 @@ impl ConflictDetector {
             }
         };
         let hardware = HardwareAddress(hardware);
-        Ok(Self { index, hardware, line, conflict_candidate: ConflictCandidate::default() })
+        Ok(Self {
+            index,
+            hardware,
+            line,
+            conflict_candidate: ConflictCandidate::default(),
+        })
     }
 
     /// Sends a probe for the address.
@@ -98,9 +103,11 @@ impl ConflictDetector {
     pub(crate) fn receive(&mut self) -> io::Result<bool> {
         let mut is_claimed = false;
         let senders = match &self.line {
-            ReplySource::Arp(address, messages) => {
-                messages.take()?.iter().filter_map(|message| arp_sender(*address, message)).collect()
-            }
+            ReplySource::Arp(address, messages) => messages
+                .take()?
+                .iter()
+                .filter_map(|message| arp_sender(*address, message))
+                .collect(),
             ReplySource::NeighbourDiscovery(address, line) => advertisers(*address, line)?,
         };
         for said_by in senders {
@@ -173,7 +180,10 @@ impl ConflictCandidate {
         if self.suspect.is_some() {
             self.unanswered += 1;
             if self.unanswered > QUESTIONS_TO_FORGET {
-                *self = Self { asked_at: self.asked_at, ..Self::default() };
+                *self = Self {
+                    asked_at: self.asked_at,
+                    ..Self::default()
+                };
             }
         }
     }
@@ -191,11 +201,14 @@ impl ConflictCandidate {
     fn is_probe_due(&self, now: Instant) -> bool {
         self.suspect.is_some()
             && self.conflicting_host().is_none()
-            && self.asked_at.is_none_or(|at| now.saturating_duration_since(at) >= AGAIN)
+            && self
+                .asked_at
+                .is_none_or(|at| now.saturating_duration_since(at) >= AGAIN)
     }
 
     fn conflicting_host(&self) -> Option<HardwareAddress> {
-        self.suspect.filter(|_| self.answered >= QUESTIONS_TO_BELIEVE)
+        self.suspect
+            .filter(|_| self.answered >= QUESTIONS_TO_BELIEVE)
     }
 }
 
@@ -238,8 +251,11 @@ fn solicitation(address: Ipv6Addr, hardware: HardwareAddress) -> Vec<u8> {
 /// Returns the host that advertises the address (RFC 4861, section 4.4). An advertisement without a hardware
 /// address is ignored.
 fn advertiser(address: Ipv6Addr, message: &[u8]) -> Option<HardwareAddress> {
-    let is_of_it = *message.first()? == NEIGHBOUR_ADVERTISEMENT && message.get(8..24)? == address.octets();
-    let option = message.get(24..32).filter(|option| option[..2] == [TARGET_LINK_LAYER_ADDRESS, 1])?;
+    let is_of_it =
+        *message.first()? == NEIGHBOUR_ADVERTISEMENT && message.get(8..24)? == address.octets();
+    let option = message
+        .get(24..32)
+        .filter(|option| option[..2] == [TARGET_LINK_LAYER_ADDRESS, 1])?;
     is_of_it.then(|| option[2..].try_into().ok().map(HardwareAddress))?
 }
 
@@ -264,16 +280,35 @@ mod tests {
     #[test]
     fn identifies_the_host_that_claims_the_address() {
         let address = Ipv4Addr::new(192, 0, 2, 7);
-        let answer = [&[0, 1, 8, 0, 6, 4, 0, 2][..], &OTHER.0, &address.octets(), &OURS.0, &[0; 4]].concat();
+        let answer = [
+            &[0, 1, 8, 0, 6, 4, 0, 2][..],
+            &OTHER.0,
+            &address.octets(),
+            &OURS.0,
+            &[0; 4],
+        ]
+        .concat();
         assert_eq!(arp_sender(address, &answer), Some(OTHER));
         assert_eq!(arp_sender(Ipv4Addr::new(192, 0, 2, 8), &answer), None);
         assert_eq!(arp_sender(address, &answer[..17]), None, "cut short");
 
         let address: Ipv6Addr = "2001:db8::a7:1234".parse().unwrap();
-        assert_eq!(solicited_node_address(address), "ff02::1:ffa7:1234".parse::<Ipv6Addr>().unwrap());
-        let advertised = [&[136, 0, 0, 0, 0x60, 0, 0, 0][..], &address.octets(), &[2, 1], &OTHER.0].concat();
+        assert_eq!(
+            solicited_node_address(address),
+            "ff02::1:ffa7:1234".parse::<Ipv6Addr>().unwrap()
+        );
+        let advertised = [
+            &[136, 0, 0, 0, 0x60, 0, 0, 0][..],
+            &address.octets(),
+            &[2, 1],
+            &OTHER.0,
+        ]
+        .concat();
         assert_eq!(advertiser(address, &advertised), Some(OTHER));
-        assert_eq!(advertiser("2001:db8::8".parse().unwrap(), &advertised), None);
+        assert_eq!(
+            advertiser("2001:db8::8".parse().unwrap(), &advertised),
+            None
+        );
         assert_eq!(advertiser(address, &solicitation(address, OURS)), None);
         assert_eq!(advertiser(address, &advertised[..31]), None, "cut short");
     }
@@ -286,18 +321,32 @@ mod tests {
         conflict_candidate.probe_sent(at(0));
         conflict_candidate.reply_received(OTHER);
         conflict_candidate.reply_received(OTHER);
-        assert_eq!(conflict_candidate.conflicting_host(), None, "an earlier holder's last words");
-        assert!(!conflict_candidate.is_probe_due(at(100)) && conflict_candidate.is_probe_due(at(600)));
+        assert_eq!(
+            conflict_candidate.conflicting_host(),
+            None,
+            "an earlier holder's last words"
+        );
+        assert!(
+            !conflict_candidate.is_probe_due(at(100)) && conflict_candidate.is_probe_due(at(600))
+        );
         conflict_candidate.probe_sent(at(600));
         conflict_candidate.reply_received(OTHER);
         assert_eq!(conflict_candidate.conflicting_host(), Some(OTHER));
         assert!(!conflict_candidate.is_probe_due(at(5_000)), "known");
         conflict_candidate.reply_received(OURS);
-        assert_eq!(conflict_candidate.conflicting_host(), Some(OTHER), "one after the other");
+        assert_eq!(
+            conflict_candidate.conflicting_host(),
+            Some(OTHER),
+            "one after the other"
+        );
 
         for millis in [30_000, 60_000] {
             conflict_candidate.probe_sent(at(millis));
-            assert_eq!(conflict_candidate.conflicting_host(), Some(OTHER), "one answer may be lost");
+            assert_eq!(
+                conflict_candidate.conflicting_host(),
+                Some(OTHER),
+                "one answer may be lost"
+            );
         }
         conflict_candidate.probe_sent(at(90_000));
         assert_eq!(conflict_candidate.conflicting_host(), None);

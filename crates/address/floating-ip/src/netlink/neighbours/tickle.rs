@@ -37,7 +37,11 @@ pub(crate) type StaleConnections = Arc<dyn Fn() -> Vec<ConnectionTuple> + Send +
 /// Start times of the rounds after the address is unblocked. They repeat because a segment or its response
 /// may be lost. They are over half a second apart, because a kernel responds only that often per connection
 /// (`tcp_invalid_ratelimit` in Linux).
-const ROUNDS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(700), Duration::from_millis(2_500)];
+const ROUNDS: [Duration; 3] = [
+    Duration::ZERO,
+    Duration::from_millis(700),
+    Duration::from_millis(2_500),
+];
 /// From this number of connections on, repetitions take processor time that the returning clients need.
 const RUSH: usize = 1_000;
 /// Start time of the round for the connections whose repetition has been deferred.
@@ -77,7 +81,15 @@ pub(crate) struct TickleSender {
 impl TickleSender {
     pub(crate) fn new(address: IpAddr, orphans: StaleConnections) -> Self {
         let (left, deferred, tracker) = Default::default();
-        Self { address, orphans, begun: 0, left, deferred, socket: None, tracker }
+        Self {
+            address,
+            orphans,
+            begun: 0,
+            left,
+            deferred,
+            socket: None,
+            tracker,
+        }
     }
 
     /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked immediately
@@ -88,7 +100,13 @@ impl TickleSender {
                 return Ok(());
             }
             let own = BTreeSet::from([self.address]);
-            self.begin_round(|| open_connections(&own).iter().flatten().map(|open| open.peer.ip()).collect());
+            self.begin_round(|| {
+                open_connections(&own)
+                    .iter()
+                    .flatten()
+                    .map(|open| open.peer.ip())
+                    .collect()
+            });
             if self.left.is_empty() {
                 return Ok(());
             }
@@ -112,7 +130,8 @@ impl TickleSender {
         }
         // Fetch the list for each round, because updates from other nodes may arrive late.
         self.left = (self.orphans)();
-        self.left.retain(|connection| connection.client.is_ipv4() == self.address.is_ipv4());
+        self.left
+            .retain(|connection| connection.client.is_ipv4() == self.address.is_ipv4());
         if self.begun == 1 || self.left.len() < RUSH {
             return;
         }
@@ -122,7 +141,10 @@ impl TickleSender {
         for (client, change) in former.chain(present().into_iter().map(|client| (client, -1))) {
             *missing.entry(client).or_default() += change;
         }
-        self.deferred.extend(self.left.extract_if(.., |connection| missing[&connection.client] <= 0));
+        self.deferred.extend(
+            self.left
+                .extract_if(.., |connection| missing[&connection.client] <= 0),
+        );
     }
 
     /// Whether the current round has connections left.
@@ -132,13 +154,21 @@ impl TickleSender {
 
     /// Returns the start of the next round, counted from the unblocking.
     pub(crate) fn next_round(&self) -> Option<Duration> {
-        ROUNDS.get(self.begun).copied().or_else(|| self.deferred.first().map(|_| LATE_ROUND))
+        ROUNDS
+            .get(self.begun)
+            .copied()
+            .or_else(|| self.deferred.first().map(|_| LATE_ROUND))
     }
 
     fn send(&mut self, socket: &Socket, may: &dyn Fn() -> bool) {
         for _ in 0..TURN_MAX {
-            let Some(connection) = self.left.last() else { return };
-            self.tracker.track(Flow { address: self.address, tuple: *connection });
+            let Some(connection) = self.left.last() else {
+                return;
+            };
+            self.tracker.track(Flow {
+                address: self.address,
+                tuple: *connection,
+            });
             for numbers in NUMBERS {
                 if !may() {
                     return;
@@ -167,8 +197,14 @@ pub fn tickle_clients(
     const PAUSE: Duration = Duration::from_millis(25);
     /// Enough for a full list. It ends the work if the buffers never empty.
     const TIME_MAX: Duration = Duration::from_secs(90);
-    let (mut sender, began) = (TickleSender::new(address, Arc::new(earlier)), Instant::now());
-    while (sender.is_sending() || sender.next_round().is_some()) && began.elapsed() < TIME_MAX && may() {
+    let (mut sender, began) = (
+        TickleSender::new(address, Arc::new(earlier)),
+        Instant::now(),
+    );
+    while (sender.is_sending() || sender.next_round().is_some())
+        && began.elapsed() < TIME_MAX
+        && may()
+    {
         sender.send_due(began.elapsed(), may)?;
         std::thread::sleep(PAUSE);
     }
@@ -197,7 +233,14 @@ fn packet(address: IpAddr, connection: ConnectionTuple, numbers: (u32, u32)) -> 
         (IpAddr::V4(from), IpAddr::V4(to)) => {
             // The kernel fills in the checksum and the packet ID (raw(7)).
             let fixed = [0x45, 0, 0, IPV4_LENGTH + TCP_LENGTH, 0, 0];
-            [&fixed[..], &DO_NOT_FRAGMENT, &[HOPS, TCP, 0, 0], &from.octets(), &to.octets()].concat()
+            [
+                &fixed[..],
+                &DO_NOT_FRAGMENT,
+                &[HOPS, TCP, 0, 0],
+                &from.octets(),
+                &to.octets(),
+            ]
+            .concat()
         }
         (from, to) => {
             let fixed = [0x60, 0, 0, 0, 0, TCP_LENGTH, TCP, HOPS];
@@ -208,7 +251,11 @@ fn packet(address: IpAddr, connection: ConnectionTuple, numbers: (u32, u32)) -> 
 }
 
 /// The segment: RFC 9293, section 3.1.
-fn segment(address: IpAddr, connection: ConnectionTuple, (own, acknowledged): (u32, u32)) -> Vec<u8> {
+fn segment(
+    address: IpAddr,
+    connection: ConnectionTuple,
+    (own, acknowledged): (u32, u32),
+) -> Vec<u8> {
     let mut segment = [
         &connection.port.to_be_bytes()[..],
         &connection.client_port.to_be_bytes(),
@@ -219,7 +266,12 @@ fn segment(address: IpAddr, connection: ConnectionTuple, (own, acknowledged): (u
         &[0; 4], // checksum and urgent pointer
     ]
     .concat();
-    let pseudo = [&octets(address)[..], &octets(connection.client), &[0, TCP, 0, TCP_LENGTH]].concat();
+    let pseudo = [
+        &octets(address)[..],
+        &octets(connection.client),
+        &[0, TCP, 0, TCP_LENGTH],
+    ]
+    .concat();
     let checksum = checksum(&pseudo, &segment);
     segment[16..18].copy_from_slice(&checksum.to_be_bytes());
     segment
@@ -235,7 +287,9 @@ pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
 /// RFC 1071, over two pieces of even length.
 fn checksum(pseudo: &[u8], segment: &[u8]) -> u16 {
     let words = pseudo.chunks_exact(2).chain(segment.chunks_exact(2));
-    let mut sum: u32 = words.map(|word| u32::from(word[0]) << 8 | u32::from(word[1])).sum();
+    let mut sum: u32 = words
+        .map(|word| u32::from(word[0]) << 8 | u32::from(word[1]))
+        .sum();
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }
@@ -249,11 +303,19 @@ mod tests {
 
     #[test]
     fn a_rush_defers_only_the_repetitions_for_addresses_that_are_back() {
-        let (school, home) = (IpAddr::from([198, 51, 100, 1]), IpAddr::from([198, 51, 100, 2]));
+        let (school, home) = (
+            IpAddr::from([198, 51, 100, 1]),
+            IpAddr::from([198, 51, 100, 2]),
+        );
         let rounds = |pupils: u16| {
-            let clients = (0..pupils).map(|port| (school, port)).chain([(home, 1), (home, 2)]);
-            let former: Vec<_> = clients.map(|client| ConnectionTuple::new(client.into(), 443)).collect();
-            let mut sender = TickleSender::new([192, 0, 2, 1].into(), Arc::new(move || former.clone()));
+            let clients = (0..pupils)
+                .map(|port| (school, port))
+                .chain([(home, 1), (home, 2)]);
+            let former: Vec<_> = clients
+                .map(|client| ConnectionTuple::new(client.into(), 443))
+                .collect();
+            let mut sender =
+                TickleSender::new([192, 0, 2, 1].into(), Arc::new(move || former.clone()));
             let next = || {
                 sender.next_round()?;
                 sender.begin_round(|| [vec![school; pupils.into()], vec![home]].concat());
@@ -262,7 +324,11 @@ mod tests {
             std::iter::from_fn(next).collect::<Vec<_>>()
         };
         assert_eq!(rounds(100), [102; 3]);
-        assert_eq!(rounds(1_000), [1_002, 2, 2, 1_000], "a pupil may still wait");
+        assert_eq!(
+            rounds(1_000),
+            [1_002, 2, 2, 1_000],
+            "a pupil may still wait"
+        );
     }
 
     fn connection(client: &str, port: u16) -> ConnectionTuple {
@@ -272,8 +338,11 @@ mod tests {
     /// Byte for byte as in RFC 791, RFC 8200 and RFC 9293.
     #[test]
     fn a_segment_is_a_bare_ack() {
-        let packet_v4 =
-            packet("192.0.2.7".parse().unwrap(), connection("198.51.100.9:50000", 443), (0, 1 << 31));
+        let packet_v4 = packet(
+            "192.0.2.7".parse().unwrap(),
+            connection("198.51.100.9:50000", 443),
+            (0, 1 << 31),
+        );
         let expected: [&[u8]; 8] = [
             &[0x45, 0, 0, 40, 0, 0, 0x40, 0, 64, 6, 0, 0],
             &[192, 0, 2, 7],
@@ -286,8 +355,11 @@ mod tests {
         ];
         assert_eq!(packet_v4, expected.concat());
 
-        let packet_v6 =
-            packet("2001:db8::7".parse().unwrap(), connection("[2001:db8:1::9]:50000", 443), (1, 2));
+        let packet_v6 = packet(
+            "2001:db8::7".parse().unwrap(),
+            connection("[2001:db8:1::9]:50000", 443),
+            (1, 2),
+        );
         assert_eq!(packet_v6[..8], [0x60, 0, 0, 0, 0, 20, 6, 64]);
         assert_eq!(packet_v6.len(), 60);
         assert_eq!(packet_v6[44..52], [0, 0, 0, 1, 0, 0, 0, 2]);
@@ -296,12 +368,20 @@ mod tests {
     /// A receiver sums all words, including the checksum, and gets all ones.
     #[test]
     fn a_receiver_finds_the_checksum_right() {
-        for (address, client) in [("192.0.2.7", "198.51.100.9:50000"), ("2001:db8::7", "[2001:db8:1::9]:1")] {
+        for (address, client) in [
+            ("192.0.2.7", "198.51.100.9:50000"),
+            ("2001:db8::7", "[2001:db8:1::9]:1"),
+        ] {
             let address: IpAddr = address.parse().unwrap();
             let connection = connection(client, 8_443);
             let segment = segment(address, connection, (77, 78));
             assert_ne!(segment[16..18], [0, 0]);
-            let pseudo = [&octets(address)[..], &octets(connection.client), &[0, 6, 0, 20]].concat();
+            let pseudo = [
+                &octets(address)[..],
+                &octets(connection.client),
+                &[0, 6, 0, 20],
+            ]
+            .concat();
             assert_eq!(checksum(&pseudo, &segment), 0);
         }
     }
@@ -311,8 +391,12 @@ mod tests {
     fn one_segment_is_behind_any_sequence_numbers() {
         let is_behind = |number: u32, at: u32| at.wrapping_sub(number) < HALF;
         for seed in 0..100_000_u32 {
-            let (ours, theirs) = (seed.wrapping_mul(0x9e37_79b9), seed.wrapping_mul(0x85eb_ca6b));
-            let behind = |(own, acknowledged)| is_behind(own, ours) && is_behind(acknowledged, theirs);
+            let (ours, theirs) = (
+                seed.wrapping_mul(0x9e37_79b9),
+                seed.wrapping_mul(0x85eb_ca6b),
+            );
+            let behind =
+                |(own, acknowledged)| is_behind(own, ours) && is_behind(acknowledged, theirs);
             assert!(NUMBERS.into_iter().any(behind), "{ours} {theirs}");
         }
     }
@@ -332,9 +416,14 @@ mod tests {
             false
         };
         for millis in [0, 25, 699, 700, 725, 2_500, 2_525, 60_000] {
-            tickling.send_due(Duration::from_millis(millis), &may).unwrap();
+            tickling
+                .send_due(Duration::from_millis(millis), &may)
+                .unwrap();
         }
-        assert_eq!(fetches.load(std::sync::atomic::Ordering::Relaxed), ROUNDS.len());
+        assert_eq!(
+            fetches.load(std::sync::atomic::Ordering::Relaxed),
+            ROUNDS.len()
+        );
         assert_eq!(send_checks.get(), 0, "no packet was due");
     }
 }

@@ -4,15 +4,16 @@ use super::routes::{gateway, mark};
 use super::table::{OwnedTable, counter};
 use crate::connection::Flow;
 use crate::netlink::fence::rules::{
-    DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, SOURCE_PORT,
-    TYPE_IPV4, TYPE_IPV6, accept_on_relay, equals, load_into, meta, verdict,
+    DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP,
+    SOURCE_PORT, TYPE_IPV4, TYPE_IPV6, accept_on_relay, equals, load_into, meta, verdict,
 };
 use crate::netlink::neighbours::tickle::octets;
 use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    DataAttribute, Expressions, Immediate, ListAttribute, Lookup, Meta, MetaKey, NfTablesMessage, Register,
-    SetAttribute, SetElementAttribute, SetElementList, SetElementMessage, SetMessage, Verdict,
+    DataAttribute, Expressions, Immediate, ListAttribute, Lookup, Meta, MetaKey, NfTablesMessage,
+    Register, SetAttribute, SetElementAttribute, SetElementList, SetElementMessage, SetMessage,
+    Verdict,
 };
 use std::collections::BTreeSet;
 use std::io;
@@ -37,11 +38,21 @@ pub(super) struct Diversion {
 
 impl Diversion {
     pub(super) fn install(device: &str, index: u32, is_ipv6: bool) -> io::Result<Self> {
-        let family = if is_ipv6 { NetfilterProtoFamily::IPv6 } else { NetfilterProtoFamily::IPv4 };
-        let rules =
-            [set_mark(index, mark(device)), accept_on_relay(MetaKey::Iifname), divert(index, is_ipv6)];
+        let family = if is_ipv6 {
+            NetfilterProtoFamily::IPv6
+        } else {
+            NetfilterProtoFamily::IPv4
+        };
+        let rules = [
+            set_mark(index, mark(device)),
+            accept_on_relay(MetaKey::Iifname),
+            divert(index, is_ipv6),
+        ];
         let table = OwnedTable::create(family, device, Some(new_set(device, is_ipv6)), rules)?;
-        Ok(Self { table, flows: BTreeSet::new() })
+        Ok(Self {
+            table,
+            flows: BTreeSet::new(),
+        })
     }
 
     /// Returns the number of packets that the rule has sent to the device.
@@ -55,11 +66,15 @@ impl Diversion {
         flows: impl Iterator<Item = &'a Flow>,
         is_diverted: bool,
     ) -> io::Result<()> {
-        let changed: BTreeSet<_> =
-            flows.filter(|flow| self.flows.contains(flow) != is_diverted).copied().collect();
+        let changed: BTreeSet<_> = flows
+            .filter(|flow| self.flows.contains(flow) != is_diverted)
+            .copied()
+            .collect();
         for flows in Vec::from_iter(changed).chunks(TRANSACTION_FLOWS_MAX) {
             let element = |flow| {
-                ListAttribute::Element(vec![SetElementAttribute::Key(DataAttribute::Value(key(flow)))])
+                ListAttribute::Element(vec![SetElementAttribute::Key(DataAttribute::Value(key(
+                    flow,
+                )))])
             };
             let attributes = vec![
                 SetElementList::Table(self.table.name()),
@@ -68,9 +83,13 @@ impl Diversion {
             ];
             let message = SetElementMessage { attributes };
             if is_diverted {
-                self.table.change(NfTablesMessage::NewSetElement(message), NLM_F_CREATE | NLM_F_EXCL)?;
+                self.table.change(
+                    NfTablesMessage::NewSetElement(message),
+                    NLM_F_CREATE | NLM_F_EXCL,
+                )?;
             } else {
-                self.table.change(NfTablesMessage::DeleteSetElement(message), 0)?;
+                self.table
+                    .change(NfTablesMessage::DeleteSetElement(message), 0)?;
             }
             for flow in flows {
                 if is_diverted {
@@ -85,9 +104,14 @@ impl Diversion {
 }
 
 fn new_set(table: &str, is_ipv6: bool) -> NfTablesMessage {
-    let (address, length) = if is_ipv6 { (TYPE_IPV6, 40) } else { (TYPE_IPV4, 16) };
-    let key_type =
-        [address, TYPE_PORT, address, TYPE_PORT].into_iter().fold(0, |all, next| all << TYPE_BITS | next);
+    let (address, length) = if is_ipv6 {
+        (TYPE_IPV6, 40)
+    } else {
+        (TYPE_IPV4, 16)
+    };
+    let key_type = [address, TYPE_PORT, address, TYPE_PORT]
+        .into_iter()
+        .fold(0, |all, next| all << TYPE_BITS | next);
     let attributes = vec![
         SetAttribute::Table(table.to_owned()),
         SetAttribute::Name(SET.to_owned()),
@@ -101,7 +125,13 @@ fn new_set(table: &str, is_ipv6: bool) -> NfTablesMessage {
 /// Each part of a concatenation is padded to four bytes.
 fn key(Flow { address, tuple }: &Flow) -> Vec<u8> {
     let port = |port: u16| [port.to_be_bytes(), [0; 2]].concat();
-    [octets(tuple.client), port(tuple.client_port), octets(*address), port(tuple.port)].concat()
+    [
+        octets(tuple.client),
+        port(tuple.client_port),
+        octets(*address),
+        port(tuple.port),
+    ]
+    .concat()
 }
 
 fn constant(register: Register, value: Vec<u8>) -> Expressions {
@@ -117,7 +147,10 @@ fn set_mark(index: u32, mark: u32) -> Vec<Expressions> {
         meta(MetaKey::Iif),
         equals(&index.to_ne_bytes()),
         constant(Register::Reg1, mark.to_ne_bytes().to_vec()),
-        Expressions::Meta(vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(Register::Reg1)]),
+        Expressions::Meta(vec![
+            Meta::Key(MetaKey::Mark),
+            Meta::SourceRegister(Register::Reg1),
+        ]),
     ]
 }
 
@@ -139,17 +172,25 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
             (Reg32_03, DESTINATION_PORT),
         ]
     };
-    let source = |kind, register: Register| DefaultNla::new(kind, u32::from(register).to_be_bytes().to_vec());
+    let source = |kind, register: Register| {
+        DefaultNla::new(kind, u32::from(register).to_be_bytes().to_vec())
+    };
     let mut expressions = vec![meta(MetaKey::L4Proto), equals(&[IPPROTO_TCP])];
     expressions.extend(key.map(|(register, field)| load_into(register, field)));
     expressions.extend([
-        Expressions::Lookup(vec![Lookup::Set(SET.to_owned()), Lookup::SourceRegister(Reg1)]),
+        Expressions::Lookup(vec![
+            Lookup::Set(SET.to_owned()),
+            Lookup::SourceRegister(Reg1),
+        ]),
         counter(),
         constant(Reg1, octets(gateway(is_ipv6))),
         constant(Reg2, index.to_ne_bytes().to_vec()),
         Expressions::Other {
             expression_type: "dup".to_owned(),
-            attributes: vec![source(NFTA_DUP_SREG_ADDR, Reg1), source(NFTA_DUP_SREG_DEV, Reg2)],
+            attributes: vec![
+                source(NFTA_DUP_SREG_ADDR, Reg1),
+                source(NFTA_DUP_SREG_DEV, Reg2),
+            ],
         },
         verdict(Verdict::Other(NF_DROP), None),
     ]);

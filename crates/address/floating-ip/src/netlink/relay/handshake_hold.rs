@@ -5,8 +5,8 @@
 use super::diversion::IPPROTO_TCP;
 use super::table::OwnedTable;
 use crate::netlink::fence::rules::{
-    DESTINATION_PORT, IPV4_DESTINATION, IPV6_DESTINATION, NF_DROP, NFPROTO_IPV4, NFPROTO_IPV6, TCP_FLAGS,
-    equals, load, meta, verdict,
+    DESTINATION_PORT, IPV4_DESTINATION, IPV6_DESTINATION, NF_DROP, NFPROTO_IPV4, NFPROTO_IPV6,
+    TCP_FLAGS, equals, load, meta, verdict,
 };
 use crate::netlink::inspect::listeners::HostListeners;
 use crate::netlink::neighbours::tickle::octets;
@@ -29,21 +29,32 @@ impl HandshakeHold {
     pub fn begin(mut ports: Vec<SocketAddr>) -> io::Result<Self> {
         let listeners = HostListeners::read()?;
         ports.retain(|port| listeners.in_the_way(*port).next().is_some());
-        let rules = ports.iter().flat_map(|port| OPENING_FLAGS.map(|flags| drop_opening(*port, flags)));
+        let rules = ports
+            .iter()
+            .flat_map(|port| OPENING_FLAGS.map(|flags| drop_opening(*port, flags)));
         let name = format!("twreload{}", std::process::id());
-        Ok(Self { _table: OwnedTable::create(NetfilterProtoFamily::Inet, &name, None, rules)?, ports })
+        Ok(Self {
+            _table: OwnedTable::create(NetfilterProtoFamily::Inet, &name, None, rules)?,
+            ports,
+        })
     }
 
     /// Whether every port has a listener again.
     pub fn is_over(&self) -> bool {
-        HostListeners::read()
-            .is_ok_and(|all| self.ports.iter().all(|port| all.in_the_way(*port).next().is_some()))
+        HostListeners::read().is_ok_and(|all| {
+            self.ports
+                .iter()
+                .all(|port| all.in_the_way(*port).next().is_some())
+        })
     }
 }
 
 fn drop_opening(to: SocketAddr, flags: u8) -> Vec<Expressions> {
-    let (family, destination) =
-        if to.is_ipv4() { (NFPROTO_IPV4, IPV4_DESTINATION) } else { (NFPROTO_IPV6, IPV6_DESTINATION) };
+    let (family, destination) = if to.is_ipv4() {
+        (NFPROTO_IPV4, IPV4_DESTINATION)
+    } else {
+        (NFPROTO_IPV6, IPV6_DESTINATION)
+    };
     let conditions = [
         [meta(MetaKey::Nfproto), equals(&[family])],
         [meta(MetaKey::L4Proto), equals(&[IPPROTO_TCP])],
@@ -51,5 +62,9 @@ fn drop_opening(to: SocketAddr, flags: u8) -> Vec<Expressions> {
         [load(destination), equals(&octets(to.ip()))],
         [load(DESTINATION_PORT), equals(&to.port().to_be_bytes())],
     ];
-    conditions.into_iter().flatten().chain([verdict(Verdict::Other(NF_DROP), None)]).collect()
+    conditions
+        .into_iter()
+        .flatten()
+        .chain([verdict(Verdict::Other(NF_DROP), None)])
+        .collect()
 }

@@ -3,8 +3,8 @@
 use crate::netlink::fence::rules::RELAY_PREFIX;
 use crate::netlink::kernel::route_message::RouteMessage;
 use crate::netlink::kernel::routing_message::{
-    FRA_FWMARK, FRA_IIFNAME, FRA_OIFNAME, FRA_PRIORITY, FRA_TABLE, RTA_METRICS, RTA_OIF, RTM_DELRULE,
-    RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
+    FRA_FWMARK, FRA_IIFNAME, FRA_OIFNAME, FRA_PRIORITY, FRA_TABLE, RTA_METRICS, RTA_OIF,
+    RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
 };
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
 use crate::netlink::reply_routes::route;
@@ -62,15 +62,27 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
     let (gateway, [outgoing, incoming]) = (gateway(is_ipv6), tables(name));
     let through_device = |table, kind, scope, destination| {
         let (address_family, protocol) = (family(gateway), RouteProtocol::Static);
-        let header = RouteHeader { address_family, protocol, scope, kind, ..RouteHeader::default() };
+        let header = RouteHeader {
+            address_family,
+            protocol,
+            scope,
+            kind,
+            ..RouteHeader::default()
+        };
         route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, index)
     };
-    let (all, next_hop) = (Selector::default(), Selector::network(gateway, host_prefix(gateway)));
+    let (all, next_hop) = (
+        Selector::default(),
+        Selector::network(gateway, host_prefix(gateway)),
+    );
     // A locked MTU clears the flag "don't fragment".
     let metrics = [(RTAX_MTU, REPLY_MTU), (RTAX_LOCK, 1 << RTAX_MTU)];
-    let metrics = metrics.map(|(kind, value)| attribute(kind, value.to_ne_bytes().to_vec())).concat();
+    let metrics = metrics
+        .map(|(kind, value)| attribute(kind, value.to_ne_bytes().to_vec()))
+        .concat();
     let routes = [
-        through_device(outgoing, RouteType::Unicast, RouteScope::Link, all).with_bytes(RTA_METRICS, metrics),
+        through_device(outgoing, RouteType::Unicast, RouteScope::Link, all)
+            .with_bytes(RTA_METRICS, metrics),
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, next_hop),
         // The floating IP is on no interface of a former owner.
         through_device(incoming, RouteType::Local, RouteScope::Host, all),
@@ -81,7 +93,9 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
 
 /// Removes the rules of one family. The routes end with the device.
 pub(super) fn remove(name: &str, is_ipv6: bool) {
-    let Ok(mut socket) = NetlinkSocket::open(NETLINK_ROUTE) else { return };
+    let Ok(mut socket) = NetlinkSocket::open(NETLINK_ROUTE) else {
+        return;
+    };
     for rule in rules(RTM_DELRULE, name, is_ipv6) {
         drop(socket.change(rule, 0)); // a rule without its device selects no packet
     }
@@ -89,7 +103,10 @@ pub(super) fn remove(name: &str, is_ipv6: bool) {
 
 /// The numbers follow from the name, so that a later device with this name reuses the rules of a crashed process.
 fn tables(name: &str) -> [u32; 2] {
-    let number = name.trim_start_matches(RELAY_PREFIX).parse::<u16>().map_or(0, u32::from);
+    let number = name
+        .trim_start_matches(RELAY_PREFIX)
+        .parse::<u16>()
+        .map_or(0, u32::from);
     [0, 1].map(|table| FIRST_TABLE + 2 * number + table)
 }
 
@@ -99,8 +116,11 @@ pub(super) fn mark(name: &str) -> u32 {
 }
 
 fn rules(kind: u16, name: &str, is_ipv6: bool) -> [RawMessage; 3] {
-    let header =
-        RuleHeader { family: family(gateway(is_ipv6)), action: RuleAction::ToTable, ..RuleHeader::default() };
+    let header = RuleHeader {
+        family: family(gateway(is_ipv6)),
+        action: RuleAction::ToTable,
+        ..RuleHeader::default()
+    };
     let [outgoing, incoming] = tables(name);
     let rule = |selector, device, table| {
         RawMessage::own_rule(kind, &header)
@@ -117,14 +137,21 @@ fn rules(kind: u16, name: &str, is_ipv6: bool) -> [RawMessage; 3] {
 }
 
 fn link_settings(index: u32) -> RawMessage {
-    let header =
-        LinkHeader { index, flags: LinkFlags::Up, change_mask: LinkFlags::Up, ..LinkHeader::default() };
+    let header = LinkHeader {
+        index,
+        flags: LinkFlags::Up,
+        change_mask: LinkFlags::Up,
+        ..LinkHeader::default()
+    };
     // The kernel takes the higher of the host's and the device's value. A strict filter would drop the clients' packets.
     let filter = attribute(IPV4_DEVCONF_RP_FILTER, LOOSE.to_ne_bytes().to_vec());
     RawMessage::new(RTM_SETLINK, &header)
         .with_number(IFLA_MTU, DEVICE_MTU)
         .with_number(IFLA_TXQLEN, QUEUE_PACKETS)
-        .with_bytes(IFLA_AF_SPEC, attribute(AF_INET, attribute(IFLA_INET_CONF, filter)))
+        .with_bytes(
+            IFLA_AF_SPEC,
+            attribute(AF_INET, attribute(IFLA_INET_CONF, filter)),
+        )
 }
 
 fn device_address(index: u32) -> RouteMessage {
@@ -143,5 +170,11 @@ fn attribute(kind: u16, value: Vec<u8>) -> Vec<u8> {
 }
 
 fn unless_present(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if is_errno(&error, Errno::EXIST) { Ok(()) } else { Err(error) })
+    result.or_else(|error| {
+        if is_errno(&error, Errno::EXIST) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }

@@ -7,8 +7,8 @@ use crate::netlink::kernel::nftables::{self, Change};
 use crate::netlink::kernel::socket::NetlinkSocket;
 use netlink_packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, Nla};
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, ExpressionAttribute, Expressions, Hook, InetHookNumber, ListAttribute,
-    NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute, TableFlags,
+    ChainAttribute, ChainMessage, ExpressionAttribute, Expressions, Hook, InetHookNumber,
+    ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute, TableFlags,
 };
 use netlink_packet_netfilter::{NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
 use netlink_sys::protocols::NETLINK_NETFILTER;
@@ -38,22 +38,38 @@ impl OwnedTable {
         rules: impl IntoIterator<Item = Vec<Expressions>>,
     ) -> io::Result<Self> {
         let mut table = nftables::named(name);
-        table.attributes.push(TableAttribute::Flags(TableFlags::Owner));
-        let mut changes: Vec<Change> =
-            vec![(family, NfTablesMessage::NewTable(table), NLM_F_CREATE | NLM_F_EXCL)];
-        changes
-            .extend(set.into_iter().chain([new_chain(name)]).map(|message| (family, message, NLM_F_CREATE)));
+        table
+            .attributes
+            .push(TableAttribute::Flags(TableFlags::Owner));
+        let mut changes: Vec<Change> = vec![(
+            family,
+            NfTablesMessage::NewTable(table),
+            NLM_F_CREATE | NLM_F_EXCL,
+        )];
         changes.extend(
-            rules.into_iter().map(|rule| (family, new_rule(name, rule), NLM_F_CREATE | NLM_F_APPEND)),
+            set.into_iter()
+                .chain([new_chain(name)])
+                .map(|message| (family, message, NLM_F_CREATE)),
+        );
+        changes.extend(
+            rules
+                .into_iter()
+                .map(|rule| (family, new_rule(name, rule), NLM_F_CREATE | NLM_F_APPEND)),
         );
         let rule_set = RuleSet::of_this_namespace()?;
         rule_set.lock().commit(changes)?;
-        Ok(Self { family, name: name.to_owned(), rule_set })
+        Ok(Self {
+            family,
+            name: name.to_owned(),
+            rule_set,
+        })
     }
 
     /// Returns the packets that the counters of its rules have seen.
     pub(super) fn counted_packets(&self) -> io::Result<u64> {
-        let of_table = RuleMessage { attributes: vec![RuleAttribute::Table(self.name())] };
+        let of_table = RuleMessage {
+            attributes: vec![RuleAttribute::Table(self.name())],
+        };
         let request = nftables::message(self.family, NfTablesMessage::GetRule(of_table));
         let rules: Vec<NetfilterMessage> = NetlinkSocket::open(NETLINK_NETFILTER)?.list(request)?;
         let attributes = rules.into_iter().flat_map(|rule| match rule.inner {
@@ -76,36 +92,53 @@ impl OwnedTable {
     }
 
     pub(super) fn change(&self, message: NfTablesMessage, flags: u16) -> io::Result<()> {
-        self.rule_set.lock().commit(vec![(self.family, message, flags)])
+        self.rule_set
+            .lock()
+            .commit(vec![(self.family, message, flags)])
     }
 }
 
 impl Drop for OwnedTable {
     fn drop(&mut self) {
-        if let Err(error) = self.change(NfTablesMessage::DeleteTable(nftables::named(&self.name)), 0) {
+        if let Err(error) =
+            self.change(NfTablesMessage::DeleteTable(nftables::named(&self.name)), 0)
+        {
             tracing::warn!(table = self.name, %error, "removing a table of the relay failed");
         }
     }
 }
 
 pub(super) fn counter() -> Expressions {
-    Expressions::Other { expression_type: COUNTER.to_owned(), attributes: Vec::new() }
+    Expressions::Other {
+        expression_type: COUNTER.to_owned(),
+        attributes: Vec::new(),
+    }
 }
 
 fn packets_of_counter(part: ExpressionAttribute) -> Option<u64> {
-    let ExpressionAttribute::Data(Expressions::Other { expression_type, attributes }) = part else {
+    let ExpressionAttribute::Data(Expressions::Other {
+        expression_type,
+        attributes,
+    }) = part
+    else {
         return None;
     };
     let mut number = [0; size_of::<u64>()];
     let is_packets =
         |it: &&DefaultNla| it.kind() == NFTA_COUNTER_PACKETS && it.value_len() == size_of::<u64>();
-    attributes.iter().find(is_packets).filter(|_| expression_type == COUNTER)?.emit_value(&mut number);
+    attributes
+        .iter()
+        .find(is_packets)
+        .filter(|_| expression_type == COUNTER)?
+        .emit_value(&mut number);
     Some(u64::from_be_bytes(number))
 }
 
 fn new_chain(table: &str) -> NfTablesMessage {
-    let hook =
-        vec![Hook::Number(InetHookNumber::PreRouting.into()), Hook::Priority(PRIORITY.cast_unsigned())];
+    let hook = vec![
+        Hook::Number(InetHookNumber::PreRouting.into()),
+        Hook::Priority(PRIORITY.cast_unsigned()),
+    ];
     let attributes = vec![
         ChainAttribute::Table(table.to_owned()),
         ChainAttribute::Name(CHAIN.to_owned()),

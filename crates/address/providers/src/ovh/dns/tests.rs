@@ -29,20 +29,35 @@ impl MockZones {
             return json_response(200, &json!(1_800_000_000));
         };
         if let Some((status, body)) = self.rejection.take() {
-            return MockResponse::Answer(status, body.to_string(), vec![("retry-after", "0".to_owned())]);
+            return MockResponse::Answer(
+                status,
+                body.to_string(),
+                vec![("retry-after", "0".to_owned())],
+            );
         }
         let (zone, path) = path.split_once('/').unwrap();
         if !["example.org", "own.example.org"].contains(&zone) {
             return json_response(403, &json!({ "errorCode": "NOT_GRANTED_CALL" }));
         }
         let of_zone = self.records.iter().filter(|(_, record)| record[0] == zone);
-        let id = path.strip_prefix("record/").map(|id| id.parse::<u64>().unwrap());
+        let id = path
+            .strip_prefix("record/")
+            .map(|id| id.parse::<u64>().unwrap());
         let body = match (request.method.as_str(), path, id) {
-            (_, _, Some(id)) if !self.records.contains_key(&id) => return json_response(404, &json!({})),
-            ("GET", _, Some(id)) => json!({ "id": id, "target": format!("\"{}\"", self.records[&id][2]) }),
+            (_, _, Some(id)) if !self.records.contains_key(&id) => {
+                return json_response(404, &json!({}));
+            }
+            ("GET", _, Some(id)) => {
+                json!({ "id": id, "target": format!("\"{}\"", self.records[&id][2]) })
+            }
             ("GET", _, None) => {
-                let subdomain = path.strip_prefix("record?fieldType=TXT&subDomain=").unwrap();
-                of_zone.filter(|(_, record)| record[1] == subdomain).map(|(id, _)| *id).collect()
+                let subdomain = path
+                    .strip_prefix("record?fieldType=TXT&subDomain=")
+                    .unwrap();
+                of_zone
+                    .filter(|(_, record)| record[1] == subdomain)
+                    .map(|(id, _)| *id)
+                    .collect()
             }
             ("DELETE", _, Some(id)) => {
                 self.records.remove(&id);
@@ -53,13 +68,18 @@ impl MockZones {
                 assert_eq!(record["fieldType"], "TXT");
                 let text = |key: &str| record[key].as_str().unwrap().to_owned();
                 self.last_id += 1;
-                self.records.insert(self.last_id, [zone.to_owned(), text("subDomain"), text("target")]);
+                self.records.insert(
+                    self.last_id,
+                    [zone.to_owned(), text("subDomain"), text("target")],
+                );
                 record["id"] = self.last_id.into();
                 record
             }
             ("POST", "refresh", _) => {
-                self.published
-                    .insert(zone.to_owned(), of_zone.map(|(_, record)| record[2].clone()).collect());
+                self.published.insert(
+                    zone.to_owned(),
+                    of_zone.map(|(_, record)| record[2].clone()).collect(),
+                );
                 return MockResponse::Answer(200, String::new(), Vec::new());
             }
             _ => return json_response(400, &json!({ "message": "unexpected" })),
@@ -71,14 +91,32 @@ impl MockZones {
 async fn start() -> (StrictServer, Arc<Mutex<MockZones>>) {
     let zones = Arc::new(Mutex::new(MockZones::default()));
     let shared = Arc::clone(&zones);
-    (StrictServer::start(move |request| shared.lock().respond(request)).await, zones)
+    (
+        StrictServer::start(move |request| shared.lock().respond(request)).await,
+        zones,
+    )
 }
 
 fn client(server: &StrictServer, budgets: &RequestBudgets) -> OvhClient {
-    let (secret, consumer) = (server.secret("secret", "AS"), server.secret("consumer", "CK"));
-    let login = OvhLogin::Application { key: "AK".to_owned(), secret, consumer };
+    let (secret, consumer) = (
+        server.secret("secret", "AS"),
+        server.secret("consumer", "CK"),
+    );
+    let login = OvhLogin::Application {
+        key: "AK".to_owned(),
+        secret,
+        consumer,
+    };
     let (endpoint, authorities) = (server.endpoint("/1.0"), Some(server.authorities()));
-    OvhClient::new(OvhClientConfig { endpoint, authorities, login }, budgets).unwrap()
+    OvhClient::new(
+        OvhClientConfig {
+            endpoint,
+            authorities,
+            login,
+        },
+        budgets,
+    )
+    .unwrap()
 }
 
 #[tokio::test]
@@ -104,9 +142,14 @@ async fn each_value_is_published_once_and_removed_alone() {
 async fn a_record_goes_to_the_longest_zone_of_its_name() {
     let (server, zones) = start().await;
     let records = [(NAME, "a"), ("_acme-challenge.own.example.org", "b")];
-    client(&server, &RequestBudgets::default()).set_txt(&records, true).await.unwrap();
-    let expected =
-        [["example.org", "_acme-challenge.meet", "a"], ["own.example.org", "_acme-challenge", "b"]];
+    client(&server, &RequestBudgets::default())
+        .set_txt(&records, true)
+        .await
+        .unwrap();
+    let expected = [
+        ["example.org", "_acme-challenge.meet", "a"],
+        ["own.example.org", "_acme-challenge", "b"],
+    ];
     let zones = zones.lock();
     assert!(zones.records.values().eq(&expected), "{:?}", zones.records);
     assert_eq!(zones.published.len(), 2);
@@ -116,14 +159,22 @@ async fn a_record_goes_to_the_longest_zone_of_its_name() {
 async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
     let ((server, zones), budgets) = (start().await, RequestBudgets::default());
     let client = client(&server, &budgets);
-    let names: Vec<_> = (0..15).map(|number| format!("_acme-challenge.n{number}.example.org")).collect();
+    let names: Vec<_> = (0..15)
+        .map(|number| format!("_acme-challenge.n{number}.example.org"))
+        .collect();
     let records: Vec<_> = names.iter().map(|name| (name.as_str(), "a")).collect();
     let change = async {
         client.set_txt(&records, true).await.unwrap();
         assert_eq!(zones.lock().published["example.org"].len(), 15);
         client.set_txt(&records, false).await.unwrap();
     };
-    let count = |text: &str| server.lines().iter().filter(|line| line.contains(text)).count();
+    let count = |text: &str| {
+        server
+            .lines()
+            .iter()
+            .filter(|line| line.contains(text))
+            .count()
+    };
     let minutes = async {
         let budget = budgets.budget("ovh AK".to_owned(), 60, Duration::from_mins(1));
         for minute in 1..=4 {
@@ -136,7 +187,11 @@ async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
             budgets.expire();
         }
     };
-    timeout(Duration::from_secs(50), async { tokio::join!(change, minutes) }).await.unwrap();
+    timeout(Duration::from_secs(50), async {
+        tokio::join!(change, minutes)
+    })
+    .await
+    .unwrap();
     assert!(zones.lock().published["example.org"].is_empty());
     assert_eq!((count("/domain/"), count("/refresh")), (4 * 15 + 2, 2));
 }
@@ -149,10 +204,23 @@ async fn a_rejection_keeps_its_cause_and_a_rate_limit_only_delays() {
         zones.lock().rejection = rejection;
         client.set_txt(&[(name, "a")], true).await
     };
-    let error = add(NAME, Some((403, json!({ "errorCode": "INVALID_CREDENTIAL" })))).await.unwrap_err();
-    assert!(error.contains("has expired") && !error.contains("no DNS zone"), "{error}");
+    let error = add(
+        NAME,
+        Some((403, json!({ "errorCode": "INVALID_CREDENTIAL" }))),
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        error.contains("has expired") && !error.contains("no DNS zone"),
+        "{error}"
+    );
     let foreign = "_acme-challenge.example.net";
-    let error = add(foreign, Some((403, json!({ "message": "This key is invalid" })))).await.unwrap_err();
+    let error = add(
+        foreign,
+        Some((403, json!({ "message": "This key is invalid" }))),
+    )
+    .await
+    .unwrap_err();
     assert!(error.contains("This key is invalid"), "{error}");
     for rejection in [None, Some((404, json!({})))] {
         let error = add(foreign, rejection).await.unwrap_err();

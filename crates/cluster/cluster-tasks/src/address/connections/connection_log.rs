@@ -56,11 +56,18 @@ struct ConnectionSet {
 impl ConnectionSet {
     /// Adds or removes a connection. Returns whether the set changed.
     fn set(&mut self, connection: ConnectionTuple, is_open: bool) -> bool {
-        let changed =
-            if is_open { self.connections.insert(connection) } else { self.connections.remove(&connection) };
+        let changed = if is_open {
+            self.connections.insert(connection)
+        } else {
+            self.connections.remove(&connection)
+        };
         if changed {
             let one = digest(&connection);
-            self.sum = if is_open { self.sum.wrapping_add(one) } else { self.sum.wrapping_sub(one) };
+            self.sum = if is_open {
+                self.sum.wrapping_add(one)
+            } else {
+                self.sum.wrapping_sub(one)
+            };
         }
         changed
     }
@@ -87,7 +94,10 @@ pub(super) struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { changes: CHANGES_KEPT, piece: PIECE_MAX }
+        Self {
+            changes: CHANGES_KEPT,
+            piece: PIECE_MAX,
+        }
     }
 }
 
@@ -105,7 +115,9 @@ pub(super) struct ConnectionLog {
 impl ConnectionLog {
     /// Records that a connection opened or closed. Returns false if the log is full.
     pub(super) fn record(&mut self, connection: ConnectionTuple, is_open: bool) -> bool {
-        if is_open && self.open.connections.len() >= ROLL_MAX && !self.open.connections.contains(&connection)
+        if is_open
+            && self.open.connections.len() >= ROLL_MAX
+            && !self.open.connections.contains(&connection)
         {
             return false;
         }
@@ -131,9 +143,16 @@ impl ConnectionLog {
     fn changes_after(&self, from: u64) -> Option<SyncChunk> {
         let behind = usize::try_from(self.number.checked_sub(from)?).ok()?;
         let skipped = self.changes.len().checked_sub(behind)?;
-        let next: Vec<_> = self.changes.range(skipped..).take(self.limits.piece).collect();
+        let next: Vec<_> = self
+            .changes
+            .range(skipped..)
+            .take(self.limits.piece)
+            .collect();
         let sum = next.last().map_or(self.open.sum, |(.., sum)| *sum);
-        let changes = next.into_iter().map(|(connection, is_open, _)| (*connection, *is_open)).collect();
+        let changes = next
+            .into_iter()
+            .map(|(connection, is_open, _)| (*connection, *is_open))
+            .collect();
         Some(SyncChunk::Changes { from, changes, sum })
     }
 
@@ -142,7 +161,13 @@ impl ConnectionLog {
         let mut rest = self.open.connections.range((after, Bound::Unbounded));
         let connections: Vec<_> = rest.by_ref().take(self.limits.piece).copied().collect();
         let last = rest.next().is_none();
-        SyncChunk::Part { at: parts.at, number: parts.number, connections, until: self.number, last }
+        SyncChunk::Part {
+            at: parts.at,
+            number: parts.number,
+            connections,
+            until: self.number,
+            last,
+        }
     }
 }
 
@@ -173,21 +198,29 @@ impl PeerCursor {
     /// check its replica.
     pub(super) fn next(&mut self, connection_log: &ConnectionLog) -> SyncChunk {
         // Restart the snapshot if the changes since its start are no longer kept, because they must follow the last part.
-        self.parts.take_if(|parts| connection_log.changes_after(parts.at).is_none());
+        self.parts
+            .take_if(|parts| connection_log.changes_after(parts.at).is_none());
         if self.parts.is_none()
             && let Some(changes) = connection_log.changes_after(self.has)
         {
             return changes;
         }
-        let parts =
-            self.parts.get_or_insert(SnapshotCursor { at: connection_log.number, number: 0, after: None });
+        let parts = self.parts.get_or_insert(SnapshotCursor {
+            at: connection_log.number,
+            number: 0,
+            after: None,
+        });
         connection_log.part(parts)
     }
 
     /// Records that the peer received `piece` and is now at change `has`. Returns whether that is the expected progress.
     pub(super) fn record_ack(&mut self, piece: &SyncChunk, has: u64) -> bool {
         match piece {
-            SyncChunk::Part { connections, last: false, .. } => {
+            SyncChunk::Part {
+                connections,
+                last: false,
+                ..
+            } => {
                 if let Some(parts) = &mut self.parts {
                     parts.number += 1;
                     parts.after = connections.last().copied();
@@ -238,15 +271,28 @@ impl ConnectionReplica {
     /// Applies a message and returns the number of the last applied change.
     pub(super) fn apply(&mut self, piece: SyncChunk) -> Result<u64, TooManyConnections> {
         match piece {
-            SyncChunk::Changes { from, changes, sum } if from == self.number => self.change(changes, sum)?,
+            SyncChunk::Changes { from, changes, sum } if from == self.number => {
+                self.change(changes, sum)?
+            }
             SyncChunk::Changes { .. } => {} // Out of sequence. The response gives the sender the right position.
             // Already applied: the part arrived late, or was sent again because the last response was lost.
             SyncChunk::Part { at, .. } if at <= self.number => {}
-            SyncChunk::Part { at, number, connections, until, last } => {
+            SyncChunk::Part {
+                at,
+                number,
+                connections,
+                until,
+                last,
+            } => {
                 if number == 0 {
-                    self.filling = Some(PartialSnapshot { at, next: 0, open: ConnectionSet::default() });
+                    self.filling = Some(PartialSnapshot {
+                        at,
+                        next: 0,
+                        open: ConnectionSet::default(),
+                    });
                 }
-                let fits = |filling: &&mut PartialSnapshot| (filling.at, filling.next) == (at, number);
+                let fits =
+                    |filling: &&mut PartialSnapshot| (filling.at, filling.next) == (at, number);
                 if let Some(filling) = self.filling.as_mut().filter(fits) {
                     filling.next += 1;
                     for connection in connections {
@@ -265,7 +311,11 @@ impl ConnectionReplica {
         Ok(self.number)
     }
 
-    fn change(&mut self, changes: Vec<(ConnectionTuple, bool)>, sum: u64) -> Result<(), TooManyConnections> {
+    fn change(
+        &mut self,
+        changes: Vec<(ConnectionTuple, bool)>,
+        sum: u64,
+    ) -> Result<(), TooManyConnections> {
         self.number += changes.len() as u64;
         let number = self.number;
         // Drop a snapshot started by a late part, because the sender will not continue it.
@@ -288,12 +338,18 @@ impl ConnectionReplica {
     /// Returns the number of connections. During a snapshot transfer some are counted twice.
     pub(super) fn len(&self) -> usize {
         self.open.connections.len()
-            + self.filling.as_ref().map_or(0, |filling| filling.open.connections.len())
+            + self
+                .filling
+                .as_ref()
+                .map_or(0, |filling| filling.open.connections.len())
     }
 
     /// Returns all connections that may be open. During a snapshot transfer this includes the previous contents.
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionTuple> {
-        let filling = self.filling.iter().flat_map(|filling| filling.open.connections.iter());
+        let filling = self
+            .filling
+            .iter()
+            .flat_map(|filling| filling.open.connections.iter());
         self.open.connections.iter().chain(filling).copied()
     }
 }

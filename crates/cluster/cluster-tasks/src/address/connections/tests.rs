@@ -11,7 +11,11 @@ const HOLDER: NodeId = NodeId(1);
 
 fn connection(number: u32) -> ConnectionTuple {
     let client = std::net::Ipv4Addr::from(0x0a00_0000 + number).into();
-    ConnectionTuple { client, client_port: 40_000, port: 443 }
+    ConnectionTuple {
+        client,
+        client_port: 40_000,
+        port: 443,
+    }
 }
 
 fn public() -> FloatingIpName {
@@ -27,7 +31,11 @@ fn all(connections: impl Iterator<Item = ConnectionTuple>) -> Vec<ConnectionTupl
 }
 
 fn changed(connections: Vec<(ConnectionTuple, bool)>) -> ChangedConnections {
-    ChangedConnections { ip: public(), token: token(1), connections }
+    ChangedConnections {
+        ip: public(),
+        token: token(1),
+        connections,
+    }
 }
 
 /// Returns an empty log with the given limits on retained changes and connections per message.
@@ -166,7 +174,17 @@ fn a_replica_keeps_its_contents_during_a_snapshot() {
         connection_log.record(connection(number), true);
     }
     let first = sync_once(&connection_log, &mut cursor, &mut copy);
-    assert!(matches!(first, SyncChunk::Part { number: 0, last: false, .. }), "{first:?}");
+    assert!(
+        matches!(
+            first,
+            SyncChunk::Part {
+                number: 0,
+                last: false,
+                ..
+            }
+        ),
+        "{first:?}"
+    );
     for number in 0..3 {
         assert!(copy.connections().any(|known| known == connection(number)));
     }
@@ -180,7 +198,11 @@ fn a_checksum_mismatch_resets_the_replica() {
     let SyncChunk::Changes { from, changes, sum } = cursor.next(&connection_log) else {
         panic!("one change is kept")
     };
-    let wrong = SyncChunk::Changes { from, changes, sum: sum ^ 1 };
+    let wrong = SyncChunk::Changes {
+        from,
+        changes,
+        sum: sum ^ 1,
+    };
     assert_eq!(copy.apply(wrong.clone()), Ok(0));
     assert!(!cursor.record_ack(&wrong, 0));
     let right = cursor.next(&connection_log);
@@ -195,14 +217,27 @@ fn logs_and_replicas_are_bounded() {
     for number in 0..max {
         assert!(connection_log.record(connection(number), true));
     }
-    assert!(!connection_log.record(connection(max), true), "those that were there first stay");
-    assert!(connection_log.record(connection(0), false) && connection_log.record(connection(max), true));
+    assert!(
+        !connection_log.record(connection(max), true),
+        "those that were there first stay"
+    );
+    assert!(
+        connection_log.record(connection(0), false) && connection_log.record(connection(max), true)
+    );
 
     let mut copy = ConnectionReplica::default();
     let mut number = 0;
     let refused = loop {
-        let connections = (0..2_048).map(|each| connection(number * 2_048 + each)).collect();
-        let piece = SyncChunk::Part { at: 1, number, connections, until: 1, last: false };
+        let connections = (0..2_048)
+            .map(|each| connection(number * 2_048 + each))
+            .collect();
+        let piece = SyncChunk::Part {
+            at: 1,
+            number,
+            connections,
+            until: 1,
+            last: false,
+        };
         match copy.apply(piece) {
             Ok(_) => number += 1,
             Err(refused) => break refused,
@@ -213,7 +248,13 @@ fn logs_and_replicas_are_bounded() {
 }
 
 fn opened(number: u32, count: u64) -> SyncChunk {
-    SyncChunk::Part { at: count, number: 0, connections: vec![connection(number)], until: count, last: true }
+    SyncChunk::Part {
+        at: count,
+        number: 0,
+        connections: vec![connection(number)],
+        until: count,
+        last: true,
+    }
 }
 
 #[test]
@@ -221,21 +262,42 @@ fn lookup_returns_older_tokens_and_eviction_keeps_the_newest() {
     let connections = Connections::default();
     let now = BootTime(SOON);
     let receive = |epoch, number| {
-        let call = SyncMessage { ip: public(), token: token(epoch), piece: opened(number, 1) };
+        let call = SyncMessage {
+            ip: public(),
+            token: token(epoch),
+            piece: opened(number, 1),
+        };
         connections.receive(HOLDER, call, now)
     };
     for epoch in 2..=5 {
         assert_eq!(receive(epoch, epoch as u32), Ok(1));
     }
-    assert_eq!(connections.before(&public(), token(4)), [connection(2), connection(3)]);
+    assert_eq!(
+        connections.before(&public(), token(4)),
+        [connection(2), connection(3)]
+    );
     assert_eq!(receive(6, 6), Ok(1));
     assert_eq!(receive(1, 1), Err(SyncError::Old));
     let all: Vec<_> = (3..=6).map(connection).collect();
-    assert_eq!(connections.before(&public(), token(9)), all, "the oldest made room");
-    assert_eq!(connections.before(&FloatingIpName::new("second").unwrap(), token(9)), []);
+    assert_eq!(
+        connections.before(&public(), token(9)),
+        all,
+        "the oldest made room"
+    );
+    assert_eq!(
+        connections.before(&FloatingIpName::new("second").unwrap(), token(9)),
+        []
+    );
 
-    let call = SyncMessage { ip: public(), token: token(6), piece: opened(7, 2) };
-    assert_eq!(connections.receive(NodeId(2), call, now), Err(SyncError::NotTheHolder));
+    let call = SyncMessage {
+        ip: public(),
+        token: token(6),
+        piece: opened(7, 2),
+    };
+    assert_eq!(
+        connections.receive(NodeId(2), call, now),
+        Err(SyncError::NotTheHolder)
+    );
     connections.expire(now + KEPT / 2);
     assert_eq!(connections.before(&public(), token(9)), all);
     connections.expire(now + KEPT);
@@ -246,10 +308,17 @@ fn lookup_returns_older_tokens_and_eviction_keeps_the_newest() {
 #[test]
 fn lookup_includes_local_connections_under_older_tokens() {
     let connections = Connections::default();
-    connections.record(changed(vec![(connection(1), true), (connection(2), true)]), BootTime(SOON));
+    connections.record(
+        changed(vec![(connection(1), true), (connection(2), true)]),
+        BootTime(SOON),
+    );
     connections.record(changed(vec![(connection(2), false)]), BootTime(SOON));
     assert_eq!(connections.before(&public(), token(3)), [connection(1)]);
-    assert_eq!(connections.before(&public(), token(1)), [], "those that are served now");
+    assert_eq!(
+        connections.before(&public(), token(1)),
+        [],
+        "those that are served now"
+    );
 }
 
 /// A proxy whose connections the test opens and closes.
@@ -289,14 +358,25 @@ impl SyncTargets for LossyTransport {
 impl ConnectionSync for LossyTransport {
     type Error = &'static str;
 
-    async fn send_updates(&self, to: NodeId, call: SyncMessage, _: Duration) -> Result<u64, Self::Error> {
+    async fn send_updates(
+        &self,
+        to: NodeId,
+        call: SyncMessage,
+        _: Duration,
+    ) -> Result<u64, Self::Error> {
         let number = self.sent.fetch_add(1, Ordering::SeqCst) % 4;
         if number == 0 {
             return Err("lost on its way");
         }
         let there = self.others[&to].lock().clone();
-        let has = there.receive(HOLDER, call, TokioRuntime::boot_now()).map_err(|_| "refused")?;
-        if number == 1 { Err("the answer was lost") } else { Ok(has) }
+        let has = there
+            .receive(HOLDER, call, TokioRuntime::boot_now())
+            .map_err(|_| "refused")?;
+        if number == 1 {
+            Err("the answer was lost")
+        } else {
+            Ok(has)
+        }
     }
 }
 
@@ -310,7 +390,10 @@ impl LossyTransport {
                 if known == wanted {
                     break;
                 }
-                assert!(Instant::now() < deadline, "{node} knows {known:?}, not {wanted:?}");
+                assert!(
+                    Instant::now() < deadline,
+                    "{node} knows {known:?}, not {wanted:?}"
+                );
                 sleep(Duration::from_millis(5)).await;
             }
         }
@@ -321,11 +404,18 @@ impl LossyTransport {
 #[tokio::test(start_paused = true)]
 async fn replication_survives_message_loss_and_the_owner_stopping() {
     let others = [NodeId(2), NodeId(3)].map(|node| (node, Mutex::default()));
-    let way = LossyTransport { others: Arc::new(others.into()), sent: Arc::default() };
+    let way = LossyTransport {
+        others: Arc::new(others.into()),
+        sent: Arc::default(),
+    };
     let (proxy, stop) = (FakeProxy::default(), CancellationToken::new());
     let connections = Connections::default();
-    let spreading =
-        ConnectionReplicator { connections, source: proxy.clone(), listeners: way.clone(), way: way.clone() };
+    let spreading = ConnectionReplicator {
+        connections,
+        source: proxy.clone(),
+        listeners: way.clone(),
+        way: way.clone(),
+    };
     let running = tokio::spawn(spreading.run::<TokioRuntime>(stop.clone()));
     for number in 1..=5 {
         proxy.set(number, true);

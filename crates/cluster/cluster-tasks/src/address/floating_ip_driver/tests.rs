@@ -20,7 +20,10 @@ fn only_a_routed_address_gets_more_slack_and_no_freeze_lasts_longer() {
         assert_eq!(of(fencing), (until(10_000), Duration::from_millis(100)));
     }
     let (deadline, slack) = of(Fencing::RoutedToOne);
-    assert_eq!((deadline - slack, slack), (until(9_900), Duration::from_secs(3)));
+    assert_eq!(
+        (deadline - slack, slack),
+        (until(9_900), Duration::from_secs(3))
+    );
 }
 
 /// Only the latest grant is queued while the worker is busy, and a stop cancels it.
@@ -30,7 +33,12 @@ fn only_the_latest_grant_is_queued() {
     for number in 1..=1_000 {
         orders.hold(token(1), until(number));
     }
-    let Some(DriverCommand::Hold { until: end, void, .. }) = orders.take() else { panic!("no grant waits") };
+    let Some(DriverCommand::Hold {
+        until: end, void, ..
+    }) = orders.take()
+    else {
+        panic!("no grant waits")
+    };
     assert_eq!((end, void), (until(1_000), 0));
     assert!(orders.take().is_none());
 
@@ -39,12 +47,26 @@ fn only_the_latest_grant_is_queued() {
     orders.stop(token(1), LeaseStopReason::Involuntary, first.0);
     orders.stop(token(2), LeaseStopReason::Planned, second.0);
     orders.hold(token(3), until(3_000));
-    let Some(DriverCommand::Stop(stop)) = orders.take() else { panic!("the stop comes first") };
-    assert_eq!((stop.token, stop.why, stop.done.len()), (token(2), LeaseStopReason::Involuntary, 2));
-    let Some(DriverCommand::Hold { token: granted, void, .. }) = orders.take() else {
+    let Some(DriverCommand::Stop(stop)) = orders.take() else {
+        panic!("the stop comes first")
+    };
+    assert_eq!(
+        (stop.token, stop.why, stop.done.len()),
+        (token(2), LeaseStopReason::Involuntary, 2)
+    );
+    let Some(DriverCommand::Hold {
+        token: granted,
+        void,
+        ..
+    }) = orders.take()
+    else {
         panic!("no grant waits")
     };
-    assert_eq!((granted, void), (token(3), 1), "a grant before the stop must not come after it");
+    assert_eq!(
+        (granted, void),
+        (token(3), 1),
+        "a grant before the stop must not come after it"
+    );
     orders.pending().over = true;
     assert!(matches!(orders.take(), Some(DriverCommand::End)));
 }
@@ -84,7 +106,9 @@ impl AddressProvider for FakeHost {
 
     fn fence(&self, _: Token) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         match self.fault {
-            Fault::FenceFails => Box::pin(ready(Err(AddressProviderError::Absent([192, 0, 2, 1].into())))),
+            Fault::FenceFails => Box::pin(ready(Err(AddressProviderError::Absent(
+                [192, 0, 2, 1].into(),
+            )))),
             Fault::FenceHangs => Box::pin(pending()),
             Fault::None | Fault::ClosingHangs => {
                 *self.fenced_at.lock() = Some(TokioRuntime::boot_now());
@@ -135,7 +159,12 @@ impl DataPlane for FakeHost {
 }
 
 impl GuardianApi for FakeHost {
-    fn holding(&self, _: HeldAddress, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
+    fn holding(
+        &self,
+        _: HeldAddress,
+        until: BootTime,
+        slack: Duration,
+    ) -> Result<(), GuardianError> {
         *self.kill_at.lock() = Some(until + slack / 2);
         Ok(())
     }
@@ -163,7 +192,10 @@ async fn stop_busy_holder(why: LeaseStopReason, fault: Fault) -> Fate {
     });
     let driver = FloatingIpHandle::start::<TokioRuntime>(
         "public".parse().unwrap(),
-        ServedPorts { ports: vec![80], to_be_free: Vec::new() },
+        ServedPorts {
+            ports: vec![80],
+            to_be_free: Vec::new(),
+        },
         TIMING,
         FloatingIpDeps {
             provider: host.clone(),
@@ -182,16 +214,25 @@ async fn stop_busy_holder(why: LeaseStopReason, fault: Fault) -> Fate {
     }
 
     let mut stopped = driver.stop(token(1), why);
-    while timeout(Duration::from_millis(1), &mut stopped).await.is_err() {
+    while timeout(Duration::from_millis(1), &mut stopped)
+        .await
+        .is_err()
+    {
         if let Some(kill_at) = *host.kill_at.lock()
             && kill_at <= TokioRuntime::boot_now()
         {
-            return Fate::Killed { after_lease: kill_at.since(host.lease_end) };
+            return Fate::Killed {
+                after_lease: kill_at.since(host.lease_end),
+            };
         }
     }
 
     assert_eq!(*host.fenced_at.lock(), Some(host.lease_end));
-    assert_eq!(*host.connections.lock(), 0, "the cluster must learn of the release last");
+    assert_eq!(
+        *host.connections.lock(),
+        0,
+        "the cluster must learn of the release last"
+    );
     assert_eq!(*host.kill_at.lock(), None);
     Fate::Released
 }
@@ -199,7 +240,11 @@ async fn stop_busy_holder(why: LeaseStopReason, fault: Fault) -> Fate {
 #[tokio::test(start_paused = true)]
 async fn a_fenced_holder_lives_while_its_connections_keep_closing() {
     for why in [LeaseStopReason::Involuntary, LeaseStopReason::Planned] {
-        assert_eq!(stop_busy_holder(why, Fault::None).await, Fate::Released, "{why:?}");
+        assert_eq!(
+            stop_busy_holder(why, Fault::None).await,
+            Fate::Released,
+            "{why:?}"
+        );
     }
 }
 
@@ -207,12 +252,22 @@ async fn a_fenced_holder_lives_while_its_connections_keep_closing() {
 async fn a_holder_without_a_fence_is_killed_at_the_end_of_its_lease() {
     for fault in [Fault::FenceFails, Fault::FenceHangs] {
         let fate = stop_busy_holder(LeaseStopReason::Involuntary, fault).await;
-        assert_eq!(fate, Fate::Killed { after_lease: TIMING.slack / 2 });
+        assert_eq!(
+            fate,
+            Fate::Killed {
+                after_lease: TIMING.slack / 2
+            }
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fenced_holder_that_closes_nothing_is_killed() {
     let fate = stop_busy_holder(LeaseStopReason::Involuntary, Fault::ClosingHangs).await;
-    assert_eq!(fate, Fate::Killed { after_lease: CLOSE_STALL_MAX + TIMING.slack / 2 });
+    assert_eq!(
+        fate,
+        Fate::Killed {
+            after_lease: CLOSE_STALL_MAX + TIMING.slack / 2
+        }
+    );
 }

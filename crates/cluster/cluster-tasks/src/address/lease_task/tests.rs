@@ -22,7 +22,12 @@ struct RecordingDriver {
 impl RecordingDriver {
     fn new(gone: bool) -> Arc<Self> {
         let (gone, failed) = (watch::Sender::new(gone), watch::Sender::new(None));
-        Arc::new(Self { held: Mutex::default(), stopped: Mutex::default(), gone, failed })
+        Arc::new(Self {
+            held: Mutex::default(),
+            stopped: Mutex::default(),
+            gone,
+            failed,
+        })
     }
 
     fn holds(&self, token: Token) -> bool {
@@ -69,9 +74,14 @@ impl LeaseFixture {
             &Supervisor::new::<twinsite_consensus::TokioRuntime>(stop.clone()),
             stop.clone(),
         );
-        let assigned_driver = watch::Sender::new(Some(Arc::clone(ip_driver) as Arc<dyn FloatingIpDriver>));
-        let identity =
-            LeaseIdentity { ip: lead.ip(), node: me, incarnation: INCARNATION, is_reloading: Arc::default() };
+        let assigned_driver =
+            watch::Sender::new(Some(Arc::clone(ip_driver) as Arc<dyn FloatingIpDriver>));
+        let identity = LeaseIdentity {
+            ip: lead.ip(),
+            node: me,
+            incarnation: INCARNATION,
+            is_reloading: Arc::default(),
+        };
         let agent = LeaseTask::new(
             identity,
             lead.raft.clone(),
@@ -85,7 +95,11 @@ impl LeaseFixture {
         tokio::spawn(owners.clone().run(lead.raft.clone()));
         tokio::spawn(agent.run(owners.watch(&lead.ip()), stop.clone()));
         lead.commit_spec().await;
-        Self { lead, assigned_driver, stop }
+        Self {
+            lead,
+            assigned_driver,
+            stop,
+        }
     }
 
     /// Assigns the address to this incarnation under a new token.
@@ -95,7 +109,11 @@ impl LeaseFixture {
         let before = self.lead.raft.state().owner(&ip).map(|owner| owner.token);
         let operation = loop {
             let owner = self.lead.raft.state().owner(&ip).cloned();
-            let kind = if owner.is_some() { OperationKind::Failover } else { OperationKind::Placement };
+            let kind = if owner.is_some() {
+                OperationKind::Failover
+            } else {
+                OperationKind::Placement
+            };
             let begin = Command::BeginOperation {
                 ip: ip.clone(),
                 kind,
@@ -114,15 +132,37 @@ impl LeaseFixture {
                 Err(Refusal::OwnerChanged { .. }) => {}
                 other => panic!("{other:?}"),
             }
-            assert!(Instant::now() < deadline, "the move before this one never ends");
+            assert!(
+                Instant::now() < deadline,
+                "the move before this one never ends"
+            );
         };
         // The controller drives the move too; the later proposal is rejected.
         let (fence, detail) = (Fence::Released, String::new());
-        drop(self.lead.propose(Command::CompleteFence { ip: ip.clone(), operation, fence, detail }).await);
-        drop(self.lead.propose(Command::Assign { ip: ip.clone(), operation }).await);
+        drop(
+            self.lead
+                .propose(Command::CompleteFence {
+                    ip: ip.clone(),
+                    operation,
+                    fence,
+                    detail,
+                })
+                .await,
+        );
+        drop(
+            self.lead
+                .propose(Command::Assign {
+                    ip: ip.clone(),
+                    operation,
+                })
+                .await,
+        );
         let given = || {
             let state = self.lead.raft.state();
-            state.owner(&ip).map(|owner| owner.token).filter(|token| Some(*token) > before)
+            state
+                .owner(&ip)
+                .map(|owner| owner.token)
+                .filter(|token| Some(*token) > before)
         };
         until("assigned", || given().is_some()).await;
         given().unwrap()
@@ -141,8 +181,13 @@ async fn a_new_driver_starts_after_the_old_one_has_released() {
     let alone = LeaseFixture::start(&old).await;
     let first = alone.assign().await;
     until("held", || old.holds(first)).await;
-    alone.assigned_driver.send_replace(Some(Arc::clone(&new) as Arc<dyn FloatingIpDriver>));
-    until("ordered to stop", || old.stopped() == [(first, LeaseStopReason::Planned)]).await;
+    alone
+        .assigned_driver
+        .send_replace(Some(Arc::clone(&new) as Arc<dyn FloatingIpDriver>));
+    until("ordered to stop", || {
+        old.stopped() == [(first, LeaseStopReason::Planned)]
+    })
+    .await;
     old.gone.send_replace(true);
 
     // A token assigned during the driver change is given up; a later one is held.
@@ -158,7 +203,10 @@ async fn a_new_driver_starts_after_the_old_one_has_released() {
         sleep(Duration::from_millis(5)).await;
     }
     assert!(second > first);
-    assert!(!new.holds(first), "a token that was given up was asked for again");
+    assert!(
+        !new.holds(first),
+        "a token that was given up was asked for again"
+    );
     assert!(!old.holds(second), "the old hands were used again");
 }
 
@@ -169,7 +217,10 @@ async fn a_token_that_cannot_be_held_is_released() {
     let token = alone.assign().await;
     until("held", || ip_driver.holds(token)).await;
     ip_driver.failed.send_replace(Some(token));
-    until("ordered to stop", || ip_driver.stopped() == [(token, LeaseStopReason::Planned)]).await;
+    until("ordered to stop", || {
+        ip_driver.stopped() == [(token, LeaseStopReason::Planned)]
+    })
+    .await;
 }
 
 /// An address that was removed and added again gets its token and its new driver in any order.
@@ -180,7 +231,9 @@ async fn a_token_that_arrives_before_its_driver_is_held() {
     alone.assigned_driver.send_replace(None);
     let token = alone.assign().await;
     sleep(Duration::from_millis(20)).await;
-    alone.assigned_driver.send_replace(Some(Arc::clone(&new) as Arc<dyn FloatingIpDriver>));
+    alone
+        .assigned_driver
+        .send_replace(Some(Arc::clone(&new) as Arc<dyn FloatingIpDriver>));
     until("held", || new.holds(token)).await;
     assert!(!old.holds(token));
 }

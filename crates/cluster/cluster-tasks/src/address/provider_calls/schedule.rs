@@ -43,12 +43,24 @@ impl PollSchedule {
         intervals: PollIntervals,
         now: BootTime,
     ) -> BootTime {
-        let PollIntervals { idle, awaited, after_call, stagger } = intervals;
+        let PollIntervals {
+            idle,
+            awaited,
+            after_call,
+            stagger,
+        } = intervals;
         let is_awaited = self.is_awaited(view);
         if let Some((at, failures @ 1..)) = self.attempt {
             // A failing node retries regardless of the others, so that its error clears.
-            let longest = if is_awaited { awaited.max(idle / 2) } else { idle };
-            return at + awaited.saturating_mul(1 << (failures - 1).min(8)).min(longest);
+            let longest = if is_awaited {
+                awaited.max(idle / 2)
+            } else {
+                idle
+            };
+            return at
+                + awaited
+                    .saturating_mul(1 << (failures - 1).min(8))
+                    .min(longest);
         }
         let (call, ended) = self.last_call;
         let due = match view {
@@ -59,7 +71,10 @@ impl PollSchedule {
         // An overdue view has used up a part of the stagger.
         let overdue = view
             .filter(|view| view.after >= call)
-            .map_or(Duration::ZERO, |view| view.age.saturating_sub(if view.busy { awaited } else { idle }));
+            .map_or(Duration::ZERO, |view| {
+                view.age
+                    .saturating_sub(if view.busy { awaited } else { idle })
+            });
         let due = due + stagger.saturating_mul(rank).saturating_sub(overdue);
         self.attempt.map_or(due, |(at, _)| due.max(at + awaited))
     }
@@ -70,8 +85,12 @@ mod tests {
     use super::*;
     use twinsite_model::NodeId;
 
-    const INTERVALS: PollIntervals =
-        PollIntervals { idle: seconds(30), awaited: seconds(2), after_call: seconds(1), stagger: seconds(3) };
+    const INTERVALS: PollIntervals = PollIntervals {
+        idle: seconds(30),
+        awaited: seconds(2),
+        after_call: seconds(1),
+        stagger: seconds(3),
+    };
 
     const fn seconds(number: u64) -> Duration {
         Duration::from_secs(number)
@@ -91,16 +110,34 @@ mod tests {
     /// Returns the due time in seconds. Call 5 ended at second 990, and the time is 1,000.
     fn due(view: Option<RoutingView>, rank: u32, attempt: Option<(u64, u32)>) -> u64 {
         let attempt = attempt.map(|(at, failures)| (BootTime(seconds(at)), failures));
-        let schedule = PollSchedule { last_call: (ProviderCallId(5), BootTime(seconds(990))), attempt };
-        schedule.due(view.as_ref(), rank, INTERVALS, BootTime(seconds(1_000))).0.as_secs()
+        let schedule = PollSchedule {
+            last_call: (ProviderCallId(5), BootTime(seconds(990))),
+            attempt,
+        };
+        schedule
+            .due(view.as_ref(), rank, INTERVALS, BootTime(seconds(1_000)))
+            .0
+            .as_secs()
     }
 
     #[test]
     fn each_rank_reads_only_after_the_earlier_ones_have_stopped() {
-        assert_eq!([0, 1, 2].map(|rank| due(Some(view(5, false, 10)), rank, None)), [1_020, 1_023, 1_026]);
-        assert_eq!([0, 1, 2].map(|rank| due(Some(view(5, false, 34)), rank, None)), [1_000, 1_000, 1_002]);
-        assert_eq!([0, 1, 2].map(|rank| due(Some(view(5, true, 1)), rank, None)), [1_001, 1_004, 1_007]);
-        assert_eq!([0, 1, 2].map(|rank| due(Some(view(4, false, 500)), rank, None)), [991, 995, 998]);
+        assert_eq!(
+            [0, 1, 2].map(|rank| due(Some(view(5, false, 10)), rank, None)),
+            [1_020, 1_023, 1_026]
+        );
+        assert_eq!(
+            [0, 1, 2].map(|rank| due(Some(view(5, false, 34)), rank, None)),
+            [1_000, 1_000, 1_002]
+        );
+        assert_eq!(
+            [0, 1, 2].map(|rank| due(Some(view(5, true, 1)), rank, None)),
+            [1_001, 1_004, 1_007]
+        );
+        assert_eq!(
+            [0, 1, 2].map(|rank| due(Some(view(4, false, 500)), rank, None)),
+            [991, 995, 998]
+        );
         assert_eq!([0, 1, 2].map(|rank| due(None, rank, None)), [990, 993, 996]);
     }
 

@@ -35,8 +35,15 @@ pub struct ProviderCallStatus {
 impl ProviderCallStatus {
     /// Returns a copy with the routing's age at `now`.
     fn at(&self, now: BootTime) -> Self {
-        let routing = self.routing.as_ref().map(|view| view.older_by(now.since(self.routing_at)));
-        Self { routing, routing_at: now, ..self.clone() }
+        let routing = self
+            .routing
+            .as_ref()
+            .map(|view| view.older_by(now.since(self.routing_at)));
+        Self {
+            routing,
+            routing_at: now,
+            ..self.clone()
+        }
     }
 
     /// Returns whether this node expects to be able to move the address.
@@ -49,19 +56,34 @@ impl ProviderCallStatus {
             .map(String::as_str)
             .collect();
         why.dedup();
-        if why.is_empty() { ProviderView::Able } else { ProviderView::Unable { why: why.join("; ") } }
+        if why.is_empty() {
+            ProviderView::Able
+        } else {
+            ProviderView::Unable {
+                why: why.join("; "),
+            }
+        }
     }
 
     /// Returns the parts whose change needs an immediate report.
     fn essentials(&self) -> impl PartialEq + use<> {
-        (self.routing.as_ref().map(|view| (view.to, view.busy, view.after)), self.call, self.provider())
+        (
+            self.routing
+                .as_ref()
+                .map(|view| (view.to, view.busy, view.after)),
+            self.call,
+            self.provider(),
+        )
     }
 }
 
 impl ProviderStatusMap {
     /// Creates an empty map that shares these budgets with the other nodes.
     pub fn new(budgets: RequestBudgets) -> Self {
-        Self { budgets, ..Self::default() }
+        Self {
+            budgets,
+            ..Self::default()
+        }
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, ProviderCallStatus>> {
@@ -70,12 +92,18 @@ impl ProviderStatusMap {
 
     /// Returns the status of one address.
     pub fn of<M: NodeRuntime>(&self, ip: &FloatingIpName) -> ProviderCallStatus {
-        self.all().get(ip).map(|status| status.at(M::boot_now())).unwrap_or_default()
+        self.all()
+            .get(ip)
+            .map(|status| status.at(M::boot_now()))
+            .unwrap_or_default()
     }
 
     /// Returns the status of every address for which this node has a provider client.
     pub fn each<M: NodeRuntime>(&self) -> BTreeMap<FloatingIpName, ProviderCallStatus> {
-        self.all().iter().map(|(ip, status)| (ip.clone(), status.at(M::boot_now()))).collect()
+        self.all()
+            .iter()
+            .map(|(ip, status)| (ip.clone(), status.at(M::boot_now())))
+            .collect()
     }
 
     /// Returns the recent requests of all nodes, for the next report.
@@ -91,10 +119,16 @@ impl ProviderStatusMap {
             self.budgets.merge(&digest.requests);
         }
         for (ip, status) in all.iter_mut() {
-            let Some(shared) = digest.views.get(ip) else { continue };
+            let Some(shared) = digest.views.get(ip) else {
+                continue;
+            };
             let at = requested.max(status.routing_at);
             let shared = shared.older_by(at.since(requested));
-            if status.at(at).routing.is_none_or(|own| shared.rank() > own.rank()) {
+            if status
+                .at(at)
+                .routing
+                .is_none_or(|own| shared.rank() > own.rank())
+            {
                 (status.routing, status.routing_at) = (Some(shared), at);
             }
         }
@@ -114,12 +148,19 @@ impl ProviderStatusMap {
     /// Clears the status of an address whose provider client was removed. Keeps the outcome of the last call.
     pub fn forget(&self, ip: &FloatingIpName) {
         if let Some(status) = self.all().get_mut(ip) {
-            *status = ProviderCallStatus { call: status.call, ..ProviderCallStatus::default() };
+            *status = ProviderCallStatus {
+                call: status.call,
+                ..ProviderCallStatus::default()
+            };
         }
     }
 
     /// Changes a status. Returns whether the leader must learn of the change immediately.
-    pub(super) fn update(&self, ip: &FloatingIpName, change: impl FnOnce(&mut ProviderCallStatus)) -> bool {
+    pub(super) fn update(
+        &self,
+        ip: &FloatingIpName,
+        change: impl FnOnce(&mut ProviderCallStatus),
+    ) -> bool {
         let mut all = self.all();
         let status = all.entry(ip.clone()).or_default();
         let before = status.essentials();
@@ -136,16 +177,30 @@ mod tests {
 
     #[test]
     fn only_a_newer_routing_is_adopted() {
-        let (map, ip): (_, FloatingIpName) = (ProviderStatusMap::default(), "public".parse().unwrap());
+        let (map, ip): (_, FloatingIpName) =
+            (ProviderStatusMap::default(), "public".parse().unwrap());
         let at = |seconds| BootTime(Duration::from_secs(seconds));
         map.update(&ip, |_| {});
         let offer = |requested, by, after, age| {
-            let (after, age, lifetime) =
-                (ProviderCallId(after), Duration::from_secs(age), Duration::from_secs(35));
-            let view = RoutingView { to: None, busy: false, after, by: NodeId(by), age, lifetime };
+            let (after, age, lifetime) = (
+                ProviderCallId(after),
+                Duration::from_secs(age),
+                Duration::from_secs(35),
+            );
+            let view = RoutingView {
+                to: None,
+                busy: false,
+                after,
+                by: NodeId(by),
+                age,
+                lifetime,
+            };
             map.adopt(
                 at(requested),
-                &ProviderDigest { views: [(ip.clone(), view)].into(), ..ProviderDigest::default() },
+                &ProviderDigest {
+                    views: [(ip.clone(), view)].into(),
+                    ..ProviderDigest::default()
+                },
             );
             map.all()[&ip].routing.as_ref().unwrap().by.0
         };

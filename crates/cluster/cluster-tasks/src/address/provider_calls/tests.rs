@@ -41,7 +41,9 @@ impl RoutedApi for FakeProvider {
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
         self.looks.fetch_add(1, Ordering::Relaxed);
         if self.is_limited.load(Ordering::Relaxed) {
-            return Box::pin(std::future::ready(Err(RoutedError::Refused("429".to_owned()))));
+            return Box::pin(std::future::ready(Err(RoutedError::Refused(
+                "429".to_owned(),
+            ))));
         }
         let to = *self.to.lock();
         Box::pin(std::future::ready(Ok(Routing { to, busy: false })))
@@ -78,7 +80,10 @@ impl RunnerFixture {
     async fn start() -> Self {
         let lead = lead().await;
         lead.commit_spec().await;
-        lead.commit(Command::RaiseFormat { format: Format::NEWEST }).await;
+        lead.commit(Command::RaiseFormat {
+            format: Format::NEWEST,
+        })
+        .await;
         let (ip, me) = (lead.ip(), lead.spec.nodes[0].id);
         let begun = lead
             .commit(Command::BeginOperation {
@@ -93,17 +98,32 @@ impl RunnerFixture {
                 overrides: Vec::new(),
             })
             .await;
-        let twinsite_model::Effect::Began(operation) = begun else { panic!("{begun:?}") };
+        let twinsite_model::Effect::Began(operation) = begun else {
+            panic!("{begun:?}")
+        };
         let (fence, detail) = (Fence::NoOwner, String::new());
-        lead.commit(Command::CompleteFence { ip: ip.clone(), operation, fence, detail }).await;
-        lead.commit(Command::Assign { ip: ip.clone(), operation }).await;
+        lead.commit(Command::CompleteFence {
+            ip: ip.clone(),
+            operation,
+            fence,
+            detail,
+        })
+        .await;
+        lead.commit(Command::Assign {
+            ip: ip.clone(),
+            operation,
+        })
+        .await;
         Self::run(lead)
     }
 
     fn run(lead: SingleNode) -> Self {
         let (ip, me) = (lead.ip(), lead.spec.nodes[0].id);
-        let (provider, provider_statuses, stop) =
-            (Arc::<FakeProvider>::default(), ProviderStatusMap::default(), CancellationToken::new());
+        let (provider, provider_statuses, stop) = (
+            Arc::<FakeProvider>::default(),
+            ProviderStatusMap::default(),
+            CancellationToken::new(),
+        );
         let runner = ProviderCallRunner {
             ip,
             me,
@@ -115,7 +135,12 @@ impl RunnerFixture {
             changed: Arc::default(),
         };
         tokio::spawn(runner.run(stop.clone()));
-        Self { lead, provider, provider_statuses, stop }
+        Self {
+            lead,
+            provider,
+            provider_statuses,
+            stop,
+        }
     }
 
     fn token(&self) -> Token {
@@ -126,8 +151,14 @@ impl RunnerFixture {
     async fn send(&self, timeout: Duration) -> ProviderCallId {
         let (ip, me) = (self.lead.ip(), self.lead.spec.nodes[0].id);
         let token = self.token();
-        let command =
-            Command::SendProviderCall { ip, by: me, incarnation: INCARNATION, token, to: me, timeout };
+        let command = Command::SendProviderCall {
+            ip,
+            by: me,
+            incarnation: INCARNATION,
+            token,
+            to: me,
+            timeout,
+        };
         self.lead.commit(command).await;
         self.lead.raft.state().floating_ips[&self.lead.ip()].last_call
     }
@@ -141,7 +172,13 @@ impl RunnerFixture {
     }
 
     async fn end(&self, call: ProviderCallId, end: ProviderCallOutcome) {
-        self.lead.commit(Command::EndProviderCall { ip: self.lead.ip(), call, end }).await;
+        self.lead
+            .commit(Command::EndProviderCall {
+                ip: self.lead.ip(),
+                call,
+                end,
+            })
+            .await;
     }
 }
 
@@ -175,7 +212,10 @@ async fn provider_is_not_polled_without_a_specification() {
 #[tokio::test(start_paused = true)]
 async fn a_call_is_made_once_and_later_polls_show_it() {
     let away = RunnerFixture::start().await;
-    until("a look", || away.status().routing.is_some_and(|seen| seen.to.is_none())).await;
+    until("a look", || {
+        away.status().routing.is_some_and(|seen| seen.to.is_none())
+    })
+    .await;
     let call = away.send(LONG).await;
     away.ends(call, ProviderCallOutcome::Accepted).await;
     assert_eq!(away.provider.calls(), [call]);
@@ -183,7 +223,11 @@ async fn a_call_is_made_once_and_later_polls_show_it() {
     assert!(away.status().routing.is_none_or(|seen| seen.after < call));
     away.end(call, ProviderCallOutcome::Accepted).await;
     let me = away.lead.spec.nodes[0].id;
-    let seen = || away.status().routing.is_some_and(|seen| seen.after == call && seen.to == Some(me));
+    let seen = || {
+        away.status()
+            .routing
+            .is_some_and(|seen| seen.after == call && seen.to == Some(me))
+    };
     until("a look after it", seen).await;
     assert_eq!(away.provider.calls(), [call], "once");
 }
@@ -213,7 +257,12 @@ async fn cancelled_or_revoked_calls_are_not_made() {
     // has an outcome.
     away.end(first, ProviderCallOutcome::Unanswered).await;
     let second = away.send(LONG).await;
-    away.lead.commit(Command::RecallProviderCall { ip: away.lead.ip(), call: second }).await;
+    away.lead
+        .commit(Command::RecallProviderCall {
+            ip: away.lead.ip(),
+            call: second,
+        })
+        .await;
     away.provider.hangs.send_replace(false);
     away.ends(second, ProviderCallOutcome::NotMade).await;
     away.end(second, ProviderCallOutcome::NotMade).await;
@@ -225,7 +274,10 @@ async fn cancelled_or_revoked_calls_are_not_made() {
     let fourth = away.send(LONG).await;
     // The owner loses its right to the address.
     let ip = away.lead.ip();
-    let operation = away.lead.raft.state().floating_ips[&ip].operation.as_ref().map(|running| running.id);
+    let operation = away.lead.raft.state().floating_ips[&ip]
+        .operation
+        .as_ref()
+        .map(|running| running.id);
     away.lead.finish(operation.unwrap()).await;
     away.lead
         .commit(Command::BeginOperation {
@@ -256,8 +308,14 @@ async fn a_failed_read_keeps_the_last_routing_across_a_rejected_call() {
     let call = away.send(LONG).await;
     away.ends(call, ProviderCallOutcome::Refused).await;
     away.end(call, ProviderCallOutcome::Refused).await;
-    until("the kept routing", || away.status().routing.is_some_and(|seen| seen.after == call)).await;
+    until("the kept routing", || {
+        away.status().routing.is_some_and(|seen| seen.after == call)
+    })
+    .await;
     assert!(away.status().read_error.unwrap().contains("429"));
     away.provider.is_limited.store(false, Ordering::Relaxed);
-    until("the end of the error", || away.status().read_error.is_none()).await;
+    until("the end of the error", || {
+        away.status().read_error.is_none()
+    })
+    .await;
 }

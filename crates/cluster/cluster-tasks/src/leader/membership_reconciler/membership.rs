@@ -24,11 +24,16 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Whether a learner and the running voters reach each other. Otherwise its vote would lower the tolerance.
     async fn is_connected(&self, learner: NodeId, status: &RaftStatus) -> bool {
         let state = self.raft.state();
-        let read = move |controller: &Controller| controller.contacts(M::boot_now(), M::wall_now(), &state);
-        let Ok(Some(contacts)) = self.controller_task.inspect(read).await else { return false };
+        let read = move |controller: &Controller| {
+            controller.contacts(M::boot_now(), M::wall_now(), &state)
+        };
+        let Ok(Some(contacts)) = self.controller_task.inspect(read).await else {
+            return false;
+        };
 
-        let peers =
-            contacts.into_iter().map(|(node, contact)| (node, contact.map(|report| report.peers_heard)));
+        let peers = contacts
+            .into_iter()
+            .map(|(node, contact)| (node, contact.map(|report| report.peers_heard)));
         reach_each_other(learner, self.me, status.voters(), &peers.collect())
     }
 
@@ -50,7 +55,9 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             let address = node.peer.to_string();
             let changed = match status.members.get(id) {
                 None => self.raft.add_learner(*id, &address).await,
-                Some(member) if member.address != address => self.raft.change_address(*id, &address).await,
+                Some(member) if member.address != address => {
+                    self.raft.change_address(*id, &address).await
+                }
                 Some(member) if member.role == MemberRole::Learner && node.kind.votes() => {
                     let known = member.matched.map(|index| index.0);
                     let newest = status.last_log.map_or(0, |index| index.0);
@@ -75,7 +82,9 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 Err(error) if complaints.insert(*id) => {
                     tracing::warn!(node = %node.name, %error, "membership change failed; retrying");
                 }
-                Err(error) => tracing::debug!(node = %node.name, %error, "membership change failed"),
+                Err(error) => {
+                    tracing::debug!(node = %node.name, %error, "membership change failed")
+                }
             }
         }
         // A leader cannot remove itself; its successor does.
@@ -100,13 +109,17 @@ fn reach_each_other(
     mut voters: impl Iterator<Item = NodeId>,
     peers: &BTreeMap<NodeId, Contact<BTreeSet<NodeId>>>,
 ) -> bool {
-    let Some(Contact::Heard(by_learner)) = peers.get(&learner) else { return false };
+    let Some(Contact::Heard(by_learner)) = peers.get(&learner) else {
+        return false;
+    };
     if !by_learner.contains(&leader) {
         return false;
     }
 
     voters.all(|voter| match peers.get(&voter) {
-        Some(Contact::Heard(by_voter)) => by_voter.contains(&learner) && by_learner.contains(&voter),
+        Some(Contact::Heard(by_voter)) => {
+            by_voter.contains(&learner) && by_learner.contains(&voter)
+        }
         Some(Contact::Awaited { .. }) => false,
         Some(Contact::Silent) | None => true,
     })
@@ -127,7 +140,9 @@ mod tests {
             reach_each_other(NodeId(4), NodeId(1), (1..=2).map(NodeId), &peers)
         };
 
-        assert!(!is_promoted(Contact::Awaited { until: twinsite_model::BootTime::default() }));
+        assert!(!is_promoted(Contact::Awaited {
+            until: twinsite_model::BootTime::default()
+        }));
         assert!(is_promoted(Contact::Silent));
     }
 
@@ -135,13 +150,25 @@ mod tests {
     fn a_learner_needs_both_directions_to_each_running_voter() {
         let is_promoted = |heard: &[(u64, &[u64])]| {
             let heard = heard.iter().map(|(node, peers)| {
-                (NodeId(*node), Contact::Heard(peers.iter().copied().map(NodeId).collect()))
+                (
+                    NodeId(*node),
+                    Contact::Heard(peers.iter().copied().map(NodeId).collect()),
+                )
             });
             reach_each_other(NodeId(4), NodeId(1), (1..=3).map(NodeId), &heard.collect())
         };
-        assert!(is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1, 2])]), "voter 3 is down");
-        assert!(!is_promoted(&[(1, &[2, 4]), (2, &[1, 4])]), "the leader's firewall drops its reports");
-        assert!(!is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1])]), "another firewall drops its calls");
+        assert!(
+            is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1, 2])]),
+            "voter 3 is down"
+        );
+        assert!(
+            !is_promoted(&[(1, &[2, 4]), (2, &[1, 4])]),
+            "the leader's firewall drops its reports"
+        );
+        assert!(
+            !is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1])]),
+            "another firewall drops its calls"
+        );
         assert!(
             !is_promoted(&[(1, &[2, 4]), (2, &[1]), (4, &[1, 2])]),
             "its own firewall drops a voter's calls"

@@ -14,7 +14,11 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         let note = self.bootstrap_input.recovery.as_ref();
         let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
         if let Some((generation, statement)) = left.generation {
-            self.propose(Command::RaiseGeneration { generation, statement: statement.clone() }).await?;
+            self.propose(Command::RaiseGeneration {
+                generation,
+                statement: statement.clone(),
+            })
+            .await?;
             tracing::warn!(%generation, %statement, "forced recovery completed");
         }
         let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
@@ -45,16 +49,28 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Commits the exclusions that this node has from a backup, so that later members learn of them.
     pub(super) async fn record_exclusions(&self) -> Result<(), ReconcileError> {
         let (known, state) = (self.raft.membership_check().exclusions(), self.raft.state());
-        for node in known.removed.keys().copied().filter(|node| !state.retired_nodes.contains(node)) {
+        for node in known
+            .removed
+            .keys()
+            .copied()
+            .filter(|node| !state.retired_nodes.contains(node))
+        {
             self.propose(Command::RetireNode { node }).await?;
         }
         // A full list must not block the rest of the leader's duties.
         let room = WITHDRAWN_MAX.saturating_sub(state.withdrawn_certificates.len());
-        let missing =
-            known.withdrawn.iter().filter(|(serial, _)| !state.withdrawn_certificates.contains_key(serial));
-        for (serial, withdrawal) in missing.take(room).filter(|_| state.format >= Format::AVAILABILITY) {
-            let command =
-                Command::WithdrawCertificate { serial: serial.clone(), reason: withdrawal.reason.clone() };
+        let missing = known
+            .withdrawn
+            .iter()
+            .filter(|(serial, _)| !state.withdrawn_certificates.contains_key(serial));
+        for (serial, withdrawal) in missing
+            .take(room)
+            .filter(|_| state.format >= Format::AVAILABILITY)
+        {
+            let command = Command::WithdrawCertificate {
+                serial: serial.clone(),
+                reason: withdrawal.reason.clone(),
+            };
             self.propose_as(withdrawal.by.clone(), command).await?;
         }
         Ok(())

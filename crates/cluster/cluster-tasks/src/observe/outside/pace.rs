@@ -29,7 +29,11 @@ impl ProbePace {
         let pace = Self::of_unit(spec.timing().detection_unit());
         // Only a regular probe notices that a provider has completed a route, so routed addresses keep the full pace.
         let has_routed = spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
-        if has_routed { pace } else { pace.shared_by(spec.floating_ips.len()) }
+        if has_routed {
+            pace
+        } else {
+            pace.shared_by(spec.floating_ips.len())
+        }
     }
 
     /// Returns the timing for a detection unit.
@@ -37,7 +41,13 @@ impl ProbePace {
         let interval = (unit / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
         let timeout = (unit / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
         let (move_delay, gap) = (Duration::ZERO, Duration::ZERO);
-        Self { interval, silent_interval: interval / SILENCE_FACTOR, move_delay, gap, timeout }
+        Self {
+            interval,
+            silent_interval: interval / SILENCE_FACTOR,
+            move_delay,
+            gap,
+            timeout,
+        }
     }
 
     /// Limits the rate of the probes of this many responding addresses. Silent ones keep their pace, so that a brief
@@ -47,7 +57,12 @@ impl ProbePace {
         // The addresses move together, and the new owner first has to take them all.
         let move_delay = (round.saturating_sub(TIME_PER_ADDRESS) / 4).min(self.interval);
         let gap = if addresses > 1 { GAP } else { Duration::ZERO };
-        Self { interval: self.interval.max(round), move_delay, gap, ..self }
+        Self {
+            interval: self.interval.max(round),
+            move_delay,
+            gap,
+            ..self
+        }
     }
 }
 
@@ -61,6 +76,14 @@ mod tests {
         assert_eq!(pace.shared_by(1), pace);
         assert_eq!(pace.shared_by(37).interval, pace.interval);
         let (interval, move_delay) = (Duration::from_secs(2), Duration::from_millis(495));
-        assert_eq!(pace.shared_by(100), ProbePace { interval, move_delay, gap: GAP, ..pace });
+        assert_eq!(
+            pace.shared_by(100),
+            ProbePace {
+                interval,
+                move_delay,
+                gap: GAP,
+                ..pace
+            }
+        );
     }
 }

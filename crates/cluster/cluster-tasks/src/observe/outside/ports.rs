@@ -43,17 +43,24 @@ impl PortHistory {
 
     pub(super) fn record(&mut self, results: impl IntoIterator<Item = (u16, Option<String>)>) {
         for (port, error) in results {
-            self.reached.extend((error.is_none() && !self.is_local).then_some(port));
+            self.reached
+                .extend((error.is_none() && !self.is_local).then_some(port));
             self.errors.insert(port, error);
         }
     }
 
     /// Returns the identity, unless another port has fallen silent.
     pub(super) fn conclude(&mut self, now: BootTime) -> Option<ExternalProbeResult> {
-        let closed = self.reached.iter().find_map(|port| Some((*port, self.errors.get(port)?.clone()?)));
+        let closed = self
+            .reached
+            .iter()
+            .find_map(|port| Some((*port, self.errors.get(port)?.clone()?)));
         let result = match (self.identity()?, closed) {
             (ExternalProbeResult::Answered(_), Some((port, detail))) => {
-                ExternalProbeResult::Silent { port: Some(port), detail }
+                ExternalProbeResult::Silent {
+                    port: Some(port),
+                    detail,
+                }
             }
             (identity, _) => identity,
         };
@@ -68,8 +75,15 @@ impl PortHistory {
             Some(_) if self.reached.contains(&port) => PathQuality::Silent,
             Some(_) => PathQuality::Unreached,
         };
-        let states = self.errors.iter().map(|(port, error)| (*port, state(*port, error))).collect();
-        PortResults { states, silent_since: self.silent_since }
+        let states = self
+            .errors
+            .iter()
+            .map(|(port, error)| (*port, state(*port, error)))
+            .collect();
+        PortResults {
+            states,
+            silent_since: self.silent_since,
+        }
     }
 }
 
@@ -80,7 +94,10 @@ mod tests {
     #[test]
     fn an_owner_that_reaches_itself_has_not_reached_the_port() {
         for (is_local, expected) in [(true, PathQuality::Unreached), (false, PathQuality::Silent)] {
-            let mut history = PortHistory { is_local, ..PortHistory::default() };
+            let mut history = PortHistory {
+                is_local,
+                ..PortHistory::default()
+            };
             history.record([(443, None), (443, Some("refused".to_owned()))]);
             assert_eq!(history.results().states[&443], expected);
         }

@@ -28,14 +28,20 @@ impl ExternalProbeResult {
     /// token have no meaning here.
     pub fn view(&self, ours: &ClusterName) -> OutsideView {
         match self {
-            Self::Answered(Responder { cluster, .. }) if cluster != ours.as_str() => OutsideView::Silent {
-                port: None,
-                detail: format!("a node of another cluster, {cluster}, answers"),
-            },
-            Self::Answered(Responder { node, token, .. }) => {
-                OutsideView::Answered { node: *node, token: *token }
+            Self::Answered(Responder { cluster, .. }) if cluster != ours.as_str() => {
+                OutsideView::Silent {
+                    port: None,
+                    detail: format!("a node of another cluster, {cluster}, answers"),
+                }
             }
-            Self::Silent { port, detail } => OutsideView::Silent { port: *port, detail: detail.clone() },
+            Self::Answered(Responder { node, token, .. }) => OutsideView::Answered {
+                node: *node,
+                token: *token,
+            },
+            Self::Silent { port, detail } => OutsideView::Silent {
+                port: *port,
+                detail: detail.clone(),
+            },
         }
     }
 }

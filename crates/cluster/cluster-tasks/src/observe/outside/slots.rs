@@ -15,7 +15,10 @@ pub(super) struct ProbeSlots {
 impl ProbeSlots {
     /// Returns the first free time from `now` on, and keeps the `gap` after it free.
     pub(super) fn reserve(&mut self, now: BootTime, gap: Duration) -> BootTime {
-        let slot = self.free.max(self.pause_end).map_or(now, |free| free.max(now));
+        let slot = self
+            .free
+            .max(self.pause_end)
+            .map_or(now, |free| free.max(now));
         self.free = Some(slot + gap);
         slot
     }
@@ -44,7 +47,8 @@ mod tests {
     #[test]
     fn probes_that_are_due_together_start_a_gap_apart() {
         let (mut slots, begin) = (ProbeSlots::default(), BootTime::default());
-        let starts = [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)).since(begin));
+        let starts =
+            [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)).since(begin));
         assert_eq!(starts, [0, 10, 20, 100, 110].map(ms));
     }
 

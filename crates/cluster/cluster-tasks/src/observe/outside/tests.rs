@@ -19,15 +19,34 @@ impl ProbeSender for Owner {
         address
     }
 
-    fn identify(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Responder, String>> {
-        let (cluster, token) = (example::spec().cluster.to_string(), Token::new(1, self.0.lock().0));
-        let responder = Responder { cluster, node: NodeId(1), token, incarnation: Incarnation(1) };
-        self.connect(address, timeout).map(|connected| connected.map(|()| responder)).boxed()
+    fn identify(
+        &self,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Responder, String>> {
+        let (cluster, token) = (
+            example::spec().cluster.to_string(),
+            Token::new(1, self.0.lock().0),
+        );
+        let responder = Responder {
+            cluster,
+            node: NodeId(1),
+            token,
+            incarnation: Incarnation(1),
+        };
+        self.connect(address, timeout)
+            .map(|connected| connected.map(|()| responder))
+            .boxed()
     }
 
     fn connect(&self, address: SocketAddr, _: Duration) -> BoxFuture<'_, Result<(), String>> {
         let is_closed = self.0.lock().1 == Some(address.port());
-        std::future::ready(if is_closed { Err("refused".to_owned()) } else { Ok(()) }).boxed()
+        std::future::ready(if is_closed {
+            Err("refused".to_owned())
+        } else {
+            Ok(())
+        })
+        .boxed()
     }
 
     fn probe_path(&self, _: ProbeTarget, _: ProbeSize) -> BoxFuture<'_, ProbeOutcome> {
@@ -35,7 +54,11 @@ impl ProbeSender for Owner {
     }
 }
 
-fn start(closed: Option<u16>, provider: ProviderKind, is_bound_here: bool) -> (ExternalProber, Arc<Owner>) {
+fn start(
+    closed: Option<u16>,
+    provider: ProviderKind,
+    is_bound_here: bool,
+) -> (ExternalProber, Arc<Owner>) {
     let (mut spec, owner) = (example::spec(), Arc::new(Owner(Mutex::new((1, closed)))));
     let ip = &mut spec.floating_ips[0];
     (ip.ports, ip.tls_ports, ip.provider) = (vec![80, 443], vec![443], provider);
@@ -49,20 +72,33 @@ async fn a_new_owner_inherits_no_open_port() {
     let (prober, owner) = start(None, ProviderKind::Netlink, true);
     let mut answers = prober.answers();
     answers.changed().await.unwrap();
-    let view = |cluster: &str| prober.answers().borrow()[&example::ip()].view(&cluster.parse().unwrap());
+    let view =
+        |cluster: &str| prober.answers().borrow()[&example::ip()].view(&cluster.parse().unwrap());
     let ours = example::spec().cluster.to_string();
     assert_eq!(view(&ours).token(), Some(Token::new(1, 1)));
-    assert!(matches!(view("other"), OutsideView::Silent { port: None, detail } if detail.contains(&ours)));
+    assert!(
+        matches!(view("other"), OutsideView::Silent { port: None, detail } if detail.contains(&ours))
+    );
     *owner.0.lock() = (2, Some(443));
     answers.changed().await.unwrap();
-    assert!(matches!(view(&ours), OutsideView::Silent { port: Some(443), .. }));
+    assert!(matches!(
+        view(&ours),
+        OutsideView::Silent {
+            port: Some(443),
+            ..
+        }
+    ));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_closed_first_port_hides_no_other_and_a_local_address_is_not_probed() {
-    let probers = [false, true].map(|is_bound_here| start(Some(80), ProviderKind::Ovh, is_bound_here).0);
+    let probers =
+        [false, true].map(|is_bound_here| start(Some(80), ProviderKind::Ovh, is_bound_here).0);
     tokio::time::sleep(2 * OTHER_PORTS_PAUSE).await;
     let [remote, local] = probers.map(|prober| prober.ports(&example::ip()).states);
-    assert_eq!(remote, [(80, PathQuality::Unreached), (443, PathQuality::Good)].into());
+    assert_eq!(
+        remote,
+        [(80, PathQuality::Unreached), (443, PathQuality::Good)].into()
+    );
     assert_eq!(local, [].into());
 }

@@ -25,15 +25,20 @@ impl OwnPath {
         now: BootTime,
     ) -> PathView {
         self.had_route |= local == ClientPath::Good;
-        let fails =
-            target.is_some_and(|(_, quality)| !matches!(quality, PathQuality::Good | PathQuality::Unsteady));
+        let fails = target.is_some_and(|(_, quality)| {
+            !matches!(quality, PathQuality::Good | PathQuality::Unsteady)
+        });
         self.target_fails_since = fails.then(|| self.target_fails_since.unwrap_or(now));
         let broken = |fault, why| PathView::Broken { fault, why };
         match (local, self.silent_target(target, now)) {
             (ClientPath::NoCarrier(why), _) => broken(PathFault::NoCarrier, why),
             (ClientPath::NoRoute(why), _) if self.had_route => broken(PathFault::LostRoute, why),
-            (ClientPath::GatewaySilent(why), _) if self.had_route => broken(PathFault::GatewaySilent, why),
-            (ClientPath::NoRoute(why) | ClientPath::GatewaySilent(why), _) => broken(PathFault::NoRoute, why),
+            (ClientPath::GatewaySilent(why), _) if self.had_route => {
+                broken(PathFault::GatewaySilent, why)
+            }
+            (ClientPath::NoRoute(why) | ClientPath::GatewaySilent(why), _) => {
+                broken(PathFault::NoRoute, why)
+            }
             (_, Some(why)) => broken(PathFault::TargetSilent, why),
             (ClientPath::Good, None) => PathView::Good,
             (ClientPath::Unknown, None) => PathView::Unknown,
@@ -58,7 +63,11 @@ mod tests {
     use super::*;
 
     fn fault(view: PathView) -> Option<PathFault> {
-        if let PathView::Broken { fault, .. } = view { Some(fault) } else { None }
+        if let PathView::Broken { fault, .. } = view {
+            Some(fault)
+        } else {
+            None
+        }
     }
 
     #[test]
@@ -70,7 +79,10 @@ mod tests {
         };
         assert_eq!(faults(&mut path), [Some(PathFault::NoRoute); 2]);
         assert_eq!(path.judge(ClientPath::Good, None, now), PathView::Good);
-        assert_eq!(faults(&mut path), [Some(PathFault::LostRoute), Some(PathFault::GatewaySilent)]);
+        assert_eq!(
+            faults(&mut path),
+            [Some(PathFault::LostRoute), Some(PathFault::GatewaySilent)]
+        );
     }
 
     #[test]
@@ -78,14 +90,25 @@ mod tests {
         let (mut path, began) = (OwnPath::default(), BootTime::default());
         let mut judge = |quality, seconds| {
             let target = Some(("192.0.2.1:443".parse().unwrap(), quality));
-            fault(path.judge(ClientPath::Good, target, began + Duration::from_secs(seconds)))
+            fault(path.judge(
+                ClientPath::Good,
+                target,
+                began + Duration::from_secs(seconds),
+            ))
         };
         assert_eq!(
-            [judge(PathQuality::Unknown, 0), judge(PathQuality::Unknown, 1), judge(PathQuality::Good, 2)],
+            [
+                judge(PathQuality::Unknown, 0),
+                judge(PathQuality::Unknown, 1),
+                judge(PathQuality::Good, 2)
+            ],
             [None; 3]
         );
         assert_eq!(
-            [judge(PathQuality::Unknown, 3), judge(PathQuality::Unknown, 5)],
+            [
+                judge(PathQuality::Unknown, 3),
+                judge(PathQuality::Unknown, 5)
+            ],
             [None, Some(PathFault::TargetSilent)]
         );
     }

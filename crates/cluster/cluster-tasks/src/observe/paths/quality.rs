@@ -61,7 +61,12 @@ pub(super) async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>
         };
         publish(history.record(outcome));
         let is_undecided = history.is_in_doubt() && !history.quality.is_bad();
-        let next = began + if is_undecided { interval() / DOUBT_FACTOR } else { interval() };
+        let next = began
+            + if is_undecided {
+                interval() / DOUBT_FACTOR
+            } else {
+                interval()
+            };
         M::sleep(next.max(M::boot_now()).since(M::boot_now())).await;
     }
 }
@@ -98,7 +103,11 @@ impl ProbeHistory {
         self.quality = quality;
         let is_success = outcome == ProbeOutcome::Complete;
         self.interruptions += usize::from(!is_success && self.successes > 0);
-        self.successes = if is_success { self.successes.saturating_add(1) } else { 0 };
+        self.successes = if is_success {
+            self.successes.saturating_add(1)
+        } else {
+            0
+        };
         if self.successes >= STEADY_AFTER {
             self.interruptions = 0;
         }
@@ -123,7 +132,14 @@ impl ProbeHistory {
             _ if successes > 0 => PathQuality::Good,
             _ if failures < FAILURES_MIN => PathQuality::Unknown,
             _ if !self.has_connected => PathQuality::Unreached,
-            _ if self.recent.iter().skip_while(is_complete).all(is_unconnected) => PathQuality::Silent,
+            _ if self
+                .recent
+                .iter()
+                .skip_while(is_complete)
+                .all(is_unconnected) =>
+            {
+                PathQuality::Silent
+            }
             _ => PathQuality::Lossy,
         }
     }
@@ -147,7 +163,10 @@ mod tests {
             PathQuality::Unsteady => "~",
             other => &other.as_str()[..1],
         };
-        outcomes.chars().map(|letter| initial(history.record(outcome(letter)))).collect()
+        outcomes
+            .chars()
+            .map(|letter| initial(history.record(outcome(letter))))
+            .collect()
     }
 
     #[test]
@@ -177,7 +196,10 @@ mod tests {
 
     #[test]
     fn a_few_successes_do_not_make_an_unsteady_path_good() {
-        assert_eq!(qualities("+-+++-+++-++++++++++++"), "guggguggg~~~~~~~~~~~~g");
+        assert_eq!(
+            qualities("+-+++-+++-++++++++++++"),
+            "guggguggg~~~~~~~~~~~~g"
+        );
     }
 
     #[test]

@@ -22,19 +22,29 @@ pub(super) struct PathProbes {
 
 impl PathProbes {
     pub(super) fn new(sender: Arc<dyn ProbeSender>) -> Self {
-        Self { sender, interval: watch::Sender::new(PATH_PROBE_INTERVAL), running: BTreeMap::new() }
+        Self {
+            sender,
+            interval: watch::Sender::new(PATH_PROBE_INTERVAL),
+            running: BTreeMap::new(),
+        }
     }
 
     /// Replaces the targets.
     pub(super) fn configure<M: NodeRuntime>(&mut self, targets: &BTreeSet<ProbeTarget>) {
-        let large = targets.iter().filter(|target| !matches!(target, ProbeTarget::HostPort(_)));
-        let rounds = u32::try_from(large.count().div_ceil(TARGETS_PER_INTERVAL)).unwrap_or(u32::MAX);
-        self.interval.send_replace(PATH_PROBE_INTERVAL.saturating_mul(rounds.max(1)));
+        let large = targets
+            .iter()
+            .filter(|target| !matches!(target, ProbeTarget::HostPort(_)));
+        let rounds =
+            u32::try_from(large.count().div_ceil(TARGETS_PER_INTERVAL)).unwrap_or(u32::MAX);
+        self.interval
+            .send_replace(PATH_PROBE_INTERVAL.saturating_mul(rounds.max(1)));
         self.running.retain(|target, _| targets.contains(target));
         for (position, target) in targets.iter().enumerate() {
             if !self.running.contains_key(target) {
-                self.running
-                    .insert(*target, self.start::<M>(*target, position as f64 / targets.len() as f64));
+                self.running.insert(
+                    *target,
+                    self.start::<M>(*target, position as f64 / targets.len() as f64),
+                );
             }
         }
     }
@@ -45,7 +55,10 @@ impl PathProbes {
         target: ProbeTarget,
         phase: f64,
     ) -> (watch::Receiver<PathQuality>, DropGuard) {
-        let ((publish, quality), stop) = (watch::channel(PathQuality::Unknown), CancellationToken::new());
+        let ((publish, quality), stop) = (
+            watch::channel(PathQuality::Unknown),
+            CancellationToken::new(),
+        );
         let (sender, shared_interval) = (Arc::clone(&self.sender), self.interval.subscribe());
         // A probe target decides moves alone, so it keeps the full pace.
         let interval = move || {
@@ -57,7 +70,12 @@ impl PathProbes {
         };
         let series = async move {
             // Many addresses move together. Their probes must not add to the new owner's work in that moment.
-            M::sleep(interval().saturating_sub(PATH_PROBE_INTERVAL).mul_f64(phase)).await;
+            M::sleep(
+                interval()
+                    .saturating_sub(PATH_PROBE_INTERVAL)
+                    .mul_f64(phase),
+            )
+            .await;
             let publish = |quality| publish.send_modify(|known| *known = quality);
             probe_path::<M, _>(interval, |size| sender.probe_path(target, size), publish).await;
         };
@@ -66,6 +84,8 @@ impl PathProbes {
     }
 
     pub(super) fn quality(&self, target: ProbeTarget) -> PathQuality {
-        self.running.get(&target).map_or(PathQuality::Unknown, |(quality, _)| *quality.borrow())
+        self.running
+            .get(&target)
+            .map_or(PathQuality::Unknown, |(quality, _)| *quality.borrow())
     }
 }

@@ -27,36 +27,56 @@ impl Targets {
         hosts: &BTreeMap<NodeId, Vec<IpAddr>>,
     ) -> Self {
         let may_own = spec.is_candidate(ip, me);
-        let is_here = owner.is_some_and(|owner| owner.node == me) || (ip.provider.is_routed() && may_own);
+        let is_here =
+            owner.is_some_and(|owner| owner.node == me) || (ip.provider.is_routed() && may_own);
         let probe_target = ip.probe_target.and_then(|at| match ip.gateway {
             Some(_) => is_here.then_some(ProbeTarget::HandshakeFrom(ip.address, at)),
             None => may_own.then_some(ProbeTarget::Handshake(at)),
         });
-        let mut targets = Self { probe_target, ..Self::default() };
+        let mut targets = Self {
+            probe_target,
+            ..Self::default()
+        };
         let is_observer = !is_here && spec.node(me).is_some_and(|node| node.kind.votes());
-        let Some(port) = ip.probe_port().filter(|_| is_observer) else { return targets };
-        targets.address = owner.map(|owner| ProbeTarget::Floating((ip.address, port).into(), owner.token));
+        let Some(port) = ip.probe_port().filter(|_| is_observer) else {
+            return targets;
+        };
+        targets.address =
+            owner.map(|owner| ProbeTarget::Floating((ip.address, port).into(), owner.token));
         // With a gateway of its own, the address does not take the way of the hosts' addresses.
         if ip.gateway.is_some() {
             return targets;
         }
         for node in spec.candidates(ip) {
             let mut addresses = hosts.get(&node.id).into_iter().flatten().copied();
-            let Some(address) = addresses.find(|own| is_comparable(*own, ip.address)) else { continue };
+            let Some(address) = addresses.find(|own| is_comparable(*own, ip.address)) else {
+                continue;
+            };
             // Without a listener, the host's refusal answers the probe.
-            let first = node.http.iter().find(|at| at.ip() == address).map_or(port, SocketAddr::port);
-            targets.candidates.insert(node.id, ProbeTarget::Host((address, first).into()));
+            let first = node
+                .http
+                .iter()
+                .find(|at| at.ip() == address)
+                .map_or(port, SocketAddr::port);
+            targets
+                .candidates
+                .insert(node.id, ProbeTarget::Host((address, first).into()));
             for port in ip.ports.iter().filter(|port| **port != first) {
-                targets
-                    .candidate_ports
-                    .insert((node.id, *port), ProbeTarget::HostPort((address, *port).into()));
+                targets.candidate_ports.insert(
+                    (node.id, *port),
+                    ProbeTarget::HostPort((address, *port).into()),
+                );
             }
         }
         targets
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = ProbeTarget> {
-        let of_hosts = self.candidates.values().chain(self.candidate_ports.values()).copied();
+        let of_hosts = self
+            .candidates
+            .values()
+            .chain(self.candidate_ports.values())
+            .copied();
         of_hosts.chain(self.address).chain(self.probe_target)
     }
 }
@@ -78,8 +98,9 @@ mod tests {
 
     #[test]
     fn only_an_address_of_the_same_kind_is_probed() {
-        let compares =
-            |own: &str, floating: &str| is_comparable(own.parse().unwrap(), floating.parse().unwrap());
+        let compares = |own: &str, floating: &str| {
+            is_comparable(own.parse().unwrap(), floating.parse().unwrap())
+        };
         assert!(compares("198.51.100.2", "203.0.113.10") && compares("10.1.0.2", "10.1.0.10"));
         for own in ["10.1.0.2", "100.64.0.2", "100.127.255.2", "2001:db8::2"] {
             assert!(!compares(own, "203.0.113.10"), "{own}");

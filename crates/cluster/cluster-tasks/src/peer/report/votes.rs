@@ -60,8 +60,12 @@ impl VoteTracker {
     /// of the former recipient has no effect.
     pub(super) fn set_recipient(&mut self, recipient: Recipient) {
         if self.recipient.replace(recipient) != Some(recipient) {
-            let withdrawn: Vec<_> =
-                self.numbers.keys().filter(|name| !self.voted.contains(name)).cloned().collect();
+            let withdrawn: Vec<_> = self
+                .numbers
+                .keys()
+                .filter(|name| !self.voted.contains(name))
+                .cloned()
+                .collect();
             for upstream in self.voted.clone().into_iter().chain(withdrawn) {
                 let has_vote = self.voted.contains(&upstream);
                 self.changed(upstream, has_vote);
@@ -80,17 +84,30 @@ impl VoteTracker {
 
     /// Selects every vote, for a leader that understands only complete lists.
     pub(super) fn select_all(&self) -> VoteSelection {
-        VoteSelection { upstreams: self.voted.clone(), through: self.last_number }
+        VoteSelection {
+            upstreams: self.voted.clone(),
+            through: self.last_number,
+        }
     }
 
     /// Selects the oldest unacknowledged changes. With `repeats`, adds the next unchanged votes in turn.
     pub(super) fn select_changes(&mut self, repeats: bool) -> VoteSelection {
         let oldest = self.pending.iter().take(CHANGES_MAX);
-        let through = oldest.clone().map(|(number, _)| *number).max().unwrap_or_default();
+        let through = oldest
+            .clone()
+            .map(|(number, _)| *number)
+            .max()
+            .unwrap_or_default();
         let mut upstreams: BTreeSet<_> = oldest.map(|(_, upstream)| upstream.clone()).collect();
         if repeats {
-            let start = self.repeated.take().map_or(Bound::Unbounded, Bound::Excluded);
-            let next = self.voted.range((start, Bound::Unbounded)).chain(&self.voted);
+            let start = self
+                .repeated
+                .take()
+                .map_or(Bound::Unbounded, Bound::Excluded);
+            let next = self
+                .voted
+                .range((start, Bound::Unbounded))
+                .chain(&self.voted);
             let next = next.take(REPEATED_MAX.min(self.voted.len()));
             self.repeated = next.clone().last().cloned();
             upstreams.extend(next.cloned());
@@ -100,7 +117,11 @@ impl VoteTracker {
 
     /// Records that the recipient has all changes up to this number.
     pub(super) fn acknowledged(&mut self, through: u64) {
-        while let Some(oldest) = self.pending.first_entry().filter(|oldest| *oldest.key() <= through) {
+        while let Some(oldest) = self
+            .pending
+            .first_entry()
+            .filter(|oldest| *oldest.key() <= through)
+        {
             self.numbers.remove(&oldest.remove());
         }
     }
@@ -115,7 +136,11 @@ mod tests {
     }
 
     fn recipient(term: u64) -> Recipient {
-        Recipient { leader: NodeId(1), term, generation: Generation(1) }
+        Recipient {
+            leader: NodeId(1),
+            term,
+            generation: Generation(1),
+        }
     }
 
     /// Returns a tracker whose votes are all acknowledged.
@@ -137,7 +162,10 @@ mod tests {
         assert!(lost.upstreams == [upstream(7)].into() && again.upstreams == lost.upstreams);
         tracker.changed(upstream(7), true);
         tracker.acknowledged(again.through);
-        assert!(tracker.has_pending(), "the acknowledged vote is older than the change");
+        assert!(
+            tracker.has_pending(),
+            "the acknowledged vote is older than the change"
+        );
         let last = tracker.select_changes(false);
         tracker.acknowledged(last.through);
         assert!(!tracker.has_pending());
@@ -162,9 +190,18 @@ mod tests {
     #[test]
     fn periodic_reports_repeat_every_vote_in_turn() {
         let mut tracker = settled(1_000);
-        let reports: Vec<_> = (0..4).map(|_| tracker.select_changes(true).upstreams).collect();
-        assert!(reports.iter().all(|upstreams| upstreams.len() == REPEATED_MAX));
-        assert_eq!(reports.into_iter().flatten().collect::<BTreeSet<_>>().len(), 1_000);
+        let reports: Vec<_> = (0..4)
+            .map(|_| tracker.select_changes(true).upstreams)
+            .collect();
+        assert!(
+            reports
+                .iter()
+                .all(|upstreams| upstreams.len() == REPEATED_MAX)
+        );
+        assert_eq!(
+            reports.into_iter().flatten().collect::<BTreeSet<_>>().len(),
+            1_000
+        );
         assert_eq!(settled(6).select_changes(true).upstreams.len(), 6);
     }
 
@@ -175,6 +212,8 @@ mod tests {
         let selection = tracker.select_changes(true);
         assert_eq!(selection.upstreams, [upstream(0)].into());
         tracker.acknowledged(selection.through);
-        assert!(tracker.voted.is_empty() && tracker.numbers.is_empty() && tracker.pending.is_empty());
+        assert!(
+            tracker.voted.is_empty() && tracker.numbers.is_empty() && tracker.pending.is_empty()
+        );
     }
 }

@@ -45,8 +45,11 @@ impl Connection {
     fn header(&self, is_reply: bool, has_data: bool) -> TcpHeader {
         let mut header = TcpHeader::parse(&model_packet(flow(1), is_reply, 0x10)).unwrap();
         let is_sender = is_reply != (self.traffic == Traffic::Upload);
-        (header.sequence, header.acknowledged) =
-            if is_sender { (self.confirmed, 0) } else { (0, self.received) };
+        (header.sequence, header.acknowledged) = if is_sender {
+            (self.confirmed, 0)
+        } else {
+            (0, self.received)
+        };
         header.window = u16::from(is_reply || self.traffic != Traffic::Unread);
         header.data_bytes = if has_data { DATA_BYTES as usize } else { 0 };
         header
@@ -57,7 +60,10 @@ impl Connection {
         if self.loss == Loss::KeeperOutput {
             return false;
         }
-        if self.flow.record_reply(&self.header(true, has_data), &mut self.path, self.now) {
+        if self
+            .flow
+            .record_reply(&self.header(true, has_data), &mut self.path, self.now)
+        {
             self.probe();
         }
         !(matches!(self.loss, Loss::OwnerOutput | Loss::Client)
@@ -69,7 +75,8 @@ impl Connection {
         if matches!(self.loss, Loss::OwnerInput | Loss::Client) {
             return false;
         }
-        self.flow.record_request(&self.header(false, has_data), &mut self.path, self.now);
+        self.flow
+            .record_request(&self.header(false, has_data), &mut self.path, self.now);
         self.loss != Loss::KeeperInput
     }
 
@@ -106,16 +113,34 @@ fn outcome(
     lost_steps: std::ops::Range<u32>,
 ) -> Option<(Duration, Option<RelayEnd>)> {
     let (flow, path, now) = Default::default();
-    let mut it = Connection { flow, path, traffic, loss, now, received: 0, confirmed: 0 };
+    let mut it = Connection {
+        flow,
+        path,
+        traffic,
+        loss,
+        now,
+        received: 0,
+        confirmed: 0,
+    };
     let (mut send_step, mut pause) = (0, 4);
     for step in 0..2_400 {
-        (it.now, it.loss) =
-            (BootTime(step * STEP), if lost_steps.contains(&step) { loss } else { Loss::Nowhere });
+        (it.now, it.loss) = (
+            BootTime(step * STEP),
+            if lost_steps.contains(&step) {
+                loss
+            } else {
+                Loss::Nowhere
+            },
+        );
         if step == MOVE_STEP {
             it.path.record_move(it.now);
         }
         if traffic != Traffic::Idle && step >= send_step {
-            (send_step, pause) = if it.send_data() { (step + 2, 4) } else { (step + pause, 2 * pause) };
+            (send_step, pause) = if it.send_data() {
+                (step + 2, 4)
+            } else {
+                (step + pause, 2 * pause)
+            };
         }
         if it.path.probes_due(it.now) > 0 {
             it.path.record_probes(it.now, true);
@@ -135,16 +160,29 @@ fn outcome(
 fn a_loss_that_begins_with_the_move_is_found_and_located() {
     use {Loss::*, Traffic::*};
     let cases = [
-        (OwnerInput, &[Idle, Upload, Download, Unread][..], RelayEnd::Owner),
-        (OwnerOutput, &[Idle, Upload, Download, Unread], RelayEnd::Owner),
+        (
+            OwnerInput,
+            &[Idle, Upload, Download, Unread][..],
+            RelayEnd::Owner,
+        ),
+        (
+            OwnerOutput,
+            &[Idle, Upload, Download, Unread],
+            RelayEnd::Owner,
+        ),
         (OwnerOutputOfData, &[Download], RelayEnd::Owner),
         (KeeperInput, &[Upload, Download], RelayEnd::Keeper),
-        (KeeperOutput, &[Idle, Upload, Download, Unread], RelayEnd::Keeper),
+        (
+            KeeperOutput,
+            &[Idle, Upload, Download, Unread],
+            RelayEnd::Keeper,
+        ),
     ];
     for (loss, kinds, end) in cases {
         for traffic in kinds {
             let found = outcome(*traffic, loss, MOVE_STEP..u32::MAX);
-            let is_right = found.is_some_and(|(after, blamed)| after.as_secs() < 5 && blamed == Some(end));
+            let is_right =
+                found.is_some_and(|(after, blamed)| after.as_secs() < 5 && blamed == Some(end));
             assert!(is_right, "{loss:?}, {traffic:?}: {found:?}");
         }
     }
@@ -164,9 +202,24 @@ fn a_later_loss_is_found_while_the_client_is_heard() {
 
 #[test]
 fn a_client_that_sleeps_or_does_not_read_keeps_its_connection() {
-    for traffic in [Traffic::Idle, Traffic::Upload, Traffic::Download, Traffic::Unread] {
-        for asleep in [0..0, 20..1_300, MOVE_STEP + 10..1_300, 1_000..2_200, 1_000..u32::MAX] {
-            assert_eq!(outcome(traffic, Loss::Client, asleep.clone()), None, "{traffic:?}, {asleep:?}");
+    for traffic in [
+        Traffic::Idle,
+        Traffic::Upload,
+        Traffic::Download,
+        Traffic::Unread,
+    ] {
+        for asleep in [
+            0..0,
+            20..1_300,
+            MOVE_STEP + 10..1_300,
+            1_000..2_200,
+            1_000..u32::MAX,
+        ] {
+            assert_eq!(
+                outcome(traffic, Loss::Client, asleep.clone()),
+                None,
+                "{traffic:?}, {asleep:?}"
+            );
         }
     }
 }
@@ -174,7 +227,10 @@ fn a_client_that_sleeps_or_does_not_read_keeps_its_connection() {
 #[test]
 fn only_acknowledged_data_without_a_fault_proves_a_way() {
     let proofs = |has_new_data, fault| {
-        let mut path = PathDelivery { fault, ..PathDelivery::default() };
+        let mut path = PathDelivery {
+            fault,
+            ..PathDelivery::default()
+        };
         let verdicts = (1..20).filter_map(|second| {
             let now = BootTime(Duration::from_secs(second));
             path.record_answer(now, has_new_data);
@@ -183,7 +239,10 @@ fn only_acknowledged_data_without_a_fault_proves_a_way() {
         verdicts.collect::<Vec<_>>()
     };
     assert_eq!(proofs(true, None), [Verdict::Proven]);
-    assert_eq!([proofs(false, None), proofs(true, Some(RelayEnd::Keeper))], [[]; 2]);
+    assert_eq!(
+        [proofs(false, None), proofs(true, Some(RelayEnd::Keeper))],
+        [[]; 2]
+    );
 }
 
 #[test]

@@ -38,7 +38,10 @@ impl RelayDialer for LaggingOwner {
         }
         let (own, mut far) = RelayChannel::pair();
         let (delayed, receiver) = tokio::sync::mpsc::channel(1);
-        let channel = RelayChannel { sender: far.sender, receiver };
+        let channel = RelayChannel {
+            sender: far.sender,
+            receiver,
+        };
         tokio::spawn(self.0.clone().serve::<TokioRuntime>(
             channel,
             NodeId(1),
@@ -58,23 +61,36 @@ impl RelayDialer for LaggingOwner {
 async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
     let spec = include_str!("../../../../../../deploy/example/cluster.toml");
     let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
-    (spec.floating_ips[0].address, spec.floating_ips[0].ports) = (flow(1).address, vec![flow(1).tuple.port]);
+    (spec.floating_ips[0].address, spec.floating_ips[0].ports) =
+        (flow(1).address, vec![flow(1).tuple.port]);
     let (ip, sockets) = (&spec.floating_ips[0], Arc::new(NewSockets::default()));
     let [owner, next] = [1, 2].map(|id| {
-        let relay = Relay::new(NodeId(id), Arc::new(FakeKernel::default()), Arc::clone(&sockets) as _);
+        let relay = Relay::new(
+            NodeId(id),
+            Arc::new(FakeKernel::default()),
+            Arc::clone(&sockets) as _,
+        );
         relay.0.roles.set(ip.address, Role::Leased(Weak::new()));
         relay.configure(&spec);
         *relay.0.timeout.lock() = Duration::from_hours(1);
         relay
     });
-    tokio::spawn(owner.clone().run::<TokioRuntime>(Arc::new(LaggingOwner(next.clone()))));
+    tokio::spawn(
+        owner
+            .clone()
+            .run::<TokioRuntime>(Arc::new(LaggingOwner(next.clone()))),
+    );
     owner.begin_handover::<TokioRuntime>(ip, vec![NodeId(2)]);
     assert_eq!(owner.prepared(&ip.name).await, Some(Ok(())));
     if has_late_client {
         sockets.0.lock().push(Arc::new(FakeSocket(true.into())));
     }
     let began = Instant::now();
-    assert!(owner.finish_handover::<TokioRuntime>(&ip.name, timeout).await);
+    assert!(
+        owner
+            .finish_handover::<TokioRuntime>(&ip.name, timeout)
+            .await
+    );
     (began.elapsed(), next.diverts(flow(1)))
 }
 
@@ -92,20 +108,42 @@ async fn a_late_confirmation_does_not_close_the_other_connections() {
 /// The former owner sees only the state after the move's timeout, as after a snapshot.
 #[tokio::test(start_paused = true)]
 async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
-    let relay = Relay::new(NodeId(1), Arc::new(FakeKernel::default()), Arc::new(NewSockets::default()));
+    let relay = Relay::new(
+        NodeId(1),
+        Arc::new(FakeKernel::default()),
+        Arc::new(NewSockets::default()),
+    );
     let (mut state, mut arrivals) = (moved_state(StepResult::TimedOut), Arrivals::default());
     let targets = |state: &State, arrivals: &Arrivals| {
-        relay.follow::<TokioRuntime>(state, Incarnation(1), arrivals, &FloatingIpHandles::default());
-        relay.0.handovers.lock().get(&ip()).map(|handover| handover.sweep.targets.clone())
+        relay.follow::<TokioRuntime>(
+            state,
+            Incarnation(1),
+            arrivals,
+            &FloatingIpHandles::default(),
+        );
+        relay
+            .0
+            .handovers
+            .lock()
+            .get(&ip())
+            .map(|handover| handover.sweep.targets.clone())
     };
     arrivals.update(&state, |_| Vec::new());
     assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(3)]));
     state.floating_ips[&ip()].owner = Some(owner(4, 6));
     arrivals.update(&state, |_| Vec::new());
-    assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(4)]), "the first target has failed");
+    assert_eq!(
+        targets(&state, &arrivals),
+        Some(vec![NodeId(4)]),
+        "the first target has failed"
+    );
     state.floating_ips[&ip()].owner = Some(owner(1, 7));
     arrivals.update(&state, |_| Vec::new());
-    assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(4)]), "the route may still leave for a moment");
+    assert_eq!(
+        targets(&state, &arrivals),
+        Some(vec![NodeId(4)]),
+        "the route may still leave for a moment"
+    );
     arrivals.complete(&ip());
     assert_eq!(targets(&state, &arrivals), None);
 }
@@ -113,9 +151,17 @@ async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
 /// A keeper can dial a restarted node that does not know the agreed timings yet.
 #[tokio::test(start_paused = true)]
 async fn an_open_link_follows_a_longer_timeout() {
-    let relay = Relay::new(NodeId(1), Arc::new(FakeKernel::default()), Arc::new(NewSockets::default()));
+    let relay = Relay::new(
+        NodeId(1),
+        Arc::new(FakeKernel::default()),
+        Arc::new(NewSockets::default()),
+    );
     let (keeper, forwarder) = RelayChannel::pair();
-    let link = tokio::spawn(relay.clone().serve::<TokioRuntime>(forwarder, NodeId(1), None));
+    let link = tokio::spawn(
+        relay
+            .clone()
+            .serve::<TokioRuntime>(forwarder, NodeId(1), None),
+    );
     sleep(Duration::from_millis(100)).await;
     *relay.0.timeout.lock() = Duration::from_secs(3);
     keeper.sender.send(RelayMessage::default()).await.unwrap();

@@ -27,7 +27,9 @@ impl Keeper {
     }
 
     fn watch_address(&mut self, address: IpAddr, now: BootTime) {
-        let Some(path) = self.paths.get_mut(&address) else { return };
+        let Some(path) = self.paths.get_mut(&address) else {
+            return;
+        };
         let link = path.link().and_then(|id| self.links.get(&id));
         if link.is_none_or(|link| link.is_silent || link.outbox.is_late(now, SILENCE_MAX)) {
             return path.delivery.record_break(now);
@@ -40,9 +42,16 @@ impl Keeper {
                 .iter()
                 .filter(|(flow, kept)| flow.address == address && kept.state == FlowState::Bound);
             let heard = flows.filter(|(_, kept)| kept.delivery.was_heard_lately(now));
-            heard.map(|(flow, _)| flow.tuple.client).collect::<BTreeSet<_>>().len()
+            heard
+                .map(|(flow, _)| flow.tuple.client)
+                .collect::<BTreeSet<_>>()
+                .len()
         };
-        match self.paths.get_mut(&address).and_then(|path| path.delivery.judge(now, heard_addresses)) {
+        match self
+            .paths
+            .get_mut(&address)
+            .and_then(|path| path.delivery.judge(now, heard_addresses))
+        {
             Some(Verdict::Proven) => {
                 self.report(address, RelayEnd::Keeper, true);
                 self.report(address, RelayEnd::Owner, true);
@@ -63,7 +72,10 @@ impl Keeper {
     }
 
     fn has_open_connection(&self, address: IpAddr) -> bool {
-        let mut own = self.flows.iter().filter(|(flow, _)| flow.address == address);
+        let mut own = self
+            .flows
+            .iter()
+            .filter(|(flow, _)| flow.address == address);
         own.any(|(_, kept)| kept.state == FlowState::Bound && kept.socket.is_open())
     }
 
@@ -74,19 +86,25 @@ impl Keeper {
 
     /// Probes the next connections in turn. A whole sample also has the one that was heard last.
     fn probe(&mut self, address: IpAddr, count: usize, now: BootTime) {
-        let Some(path) = self.paths.get_mut(&address).filter(|_| count > 0) else { return };
-        let later =
-            self.flows.range((path.last_probed.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let Some(path) = self.paths.get_mut(&address).filter(|_| count > 0) else {
+            return;
+        };
+        let later = self.flows.range((
+            path.last_probed.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
         let in_turn = later.chain(&self.flows).take(self.flows.len());
-        let in_turn =
-            in_turn.filter(|(flow, kept)| flow.address == address && kept.state == FlowState::Bound);
+        let in_turn = in_turn
+            .filter(|(flow, kept)| flow.address == address && kept.state == FlowState::Bound);
         let mut is_sent = false;
         for (flow, kept) in in_turn.take(count) {
             path.last_probed = Some(*flow);
             is_sent |= kept.socket.probe();
         }
         let last_heard = path.last_heard.and_then(|flow| self.flows.get(&flow));
-        if let Some(kept) = last_heard.filter(|kept| count == SAMPLE && kept.state == FlowState::Bound) {
+        if let Some(kept) =
+            last_heard.filter(|kept| count == SAMPLE && kept.state == FlowState::Bound)
+        {
             is_sent |= kept.socket.probe();
         }
         path.delivery.record_probes(now, is_sent);
@@ -95,25 +113,39 @@ impl Keeper {
     /// Gives up the connections that repeat a segment in vain, and all of an address if no other client answers.
     pub(in crate::relay) fn abort_stalled(&mut self) {
         let bound = self.flows.iter().filter(|(_, kept)| kept.is_bound());
-        let stalled: BTreeMap<_, _> =
-            bound.filter_map(|(flow, kept)| Some((*flow, kept.delivery.stall()?))).collect();
+        let stalled: BTreeMap<_, _> = bound
+            .filter_map(|(flow, kept)| Some((*flow, kept.delivery.stall()?)))
+            .collect();
         let mut silent = BTreeSet::new();
         for (flow, (since, end)) in &stalled {
-            let Some(path) = self.paths.get_mut(&flow.address) else { continue };
+            let Some(path) = self.paths.get_mut(&flow.address) else {
+                continue;
+            };
             let is_silent = path.delivery.is_silent_since(*since);
             silent.extend(is_silent.then_some(flow.address));
             let is_shared = is_silent
-                && self.flows.keys().filter(|it| it.address == flow.address).nth(SHARED - 1).is_some();
+                && self
+                    .flows
+                    .keys()
+                    .filter(|it| it.address == flow.address)
+                    .nth(SHARED - 1)
+                    .is_some();
             if path.delivery.record_stall(*since, *end, is_shared) {
                 self.report(flow.address, *end, false);
             }
         }
-        self.abort(|flow| stalled.contains_key(flow) || silent.contains(&flow.address), UNDELIVERED);
+        self.abort(
+            |flow| stalled.contains_key(flow) || silent.contains(&flow.address),
+            UNDELIVERED,
+        );
     }
 
     /// Gives up the connections that pass a forwarder whose host drops their packets.
     pub(super) fn abort_served_by(&mut self, link: u64) {
-        let served = self.paths.iter_mut().filter(|(_, path)| path.link() == Some(link));
+        let served = self
+            .paths
+            .iter_mut()
+            .filter(|(_, path)| path.link() == Some(link));
         let mut addresses = Vec::new();
         for (address, path) in served {
             path.delivery.fault = Some(RelayEnd::Owner);
@@ -125,8 +157,13 @@ impl Keeper {
     /// Tells the node at one end whether packets pass it. After a reload, another process is the keeper's node.
     fn report(&self, address: IpAddr, end: RelayEnd, delivers: bool) {
         let served = self.paths.get(&address).and_then(super::ReplyPath::link);
-        for (_, link) in self.links.iter().filter(|(id, _)| end == RelayEnd::Keeper || Some(**id) == served) {
-            link.outbox.write(|message| message.delivers.extend([(end, delivers)]));
+        for (_, link) in self
+            .links
+            .iter()
+            .filter(|(id, _)| end == RelayEnd::Keeper || Some(**id) == served)
+        {
+            link.outbox
+                .write(|message| message.delivers.extend([(end, delivers)]));
         }
     }
 }

@@ -99,16 +99,30 @@ mod tests {
         }
         let flows: Vec<_> = queue.into_packets().map(|(flow, _)| flow).collect();
         assert_eq!(flows[..1_000], (1..=1_000).map(flow).collect::<Vec<_>>());
-        assert!((200..220).contains(&flows[1_000..].len()), "{}", flows.len());
+        assert!(
+            (200..220).contains(&flows[1_000..].len()),
+            "{}",
+            flows.len()
+        );
     }
 
     #[test]
     fn connections_take_turns_and_keep_their_order() {
         let mut queue = PacketQueue::default();
-        for (port, bytes) in [(1, 60), (1, 1_200), (1, 1_201), (1, 61), (2, 1_202), (3, 62)] {
+        for (port, bytes) in [
+            (1, 60),
+            (1, 1_200),
+            (1, 1_201),
+            (1, 61),
+            (2, 1_202),
+            (3, 62),
+        ] {
             queue.push(flow(port), vec![0; bytes]);
         }
-        let sizes: Vec<_> = queue.into_packets().map(|(_, packet)| packet.len()).collect();
+        let sizes: Vec<_> = queue
+            .into_packets()
+            .map(|(_, packet)| packet.len())
+            .collect();
         assert_eq!(sizes, [60, 62, 1_200, 1_202, 1_201, 61]);
     }
 
@@ -117,7 +131,9 @@ mod tests {
         let mut queue = PacketQueue::default();
         (1..=20_000).for_each(|port| queue.push(flow(port), vec![0; 100]));
         (0..100).for_each(|_| queue.push(flow(0), vec![0; 1_280]));
-        let large: Vec<_> = std::iter::from_fn(|| queue.pop_large()).map(|(flow, _)| flow).collect();
+        let large: Vec<_> = std::iter::from_fn(|| queue.pop_large())
+            .map(|(flow, _)| flow)
+            .collect();
         assert!(large == [flow(0); 100], "{} packets", large.len());
     }
 
@@ -126,7 +142,10 @@ mod tests {
         let mut queue = PacketQueue::default();
         (0..10_000).for_each(|_| queue.push(flow(0), vec![0; 100]));
         queue.push(flow(1), vec![0; 100]);
-        let ahead = queue.into_packets().take_while(|(from, _)| *from == flow(0)).count();
+        let ahead = queue
+            .into_packets()
+            .take_while(|(from, _)| *from == flow(0))
+            .count();
         assert!(ahead < 100, "{ahead}");
     }
 

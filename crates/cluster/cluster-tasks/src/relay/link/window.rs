@@ -53,7 +53,8 @@ impl Default for Window {
 impl Window {
     /// Whether another packet may be sent, if the window is larger by `extra` bytes.
     pub(super) fn has_room(&self, extra: usize) -> bool {
-        self.acknowledged.is_none_or(|acknowledged| self.sent - acknowledged < self.size + extra as u64)
+        self.acknowledged
+            .is_none_or(|acknowledged| self.sent - acknowledged < self.size + extra as u64)
     }
 
     pub(super) const fn add(&mut self, bytes: usize) {
@@ -63,9 +64,16 @@ impl Window {
     pub(super) fn end_message(&mut self, now: BootTime) {
         let bytes = self.sent - std::mem::replace(&mut self.ended, self.sent);
         if let Some(acknowledged) = self.acknowledged.filter(|_| bytes > 0) {
-            let (is_timed, is_limited) =
-                (bytes >= ACKNOWLEDGED_BYTES as u64, self.sent - acknowledged > self.size / 2);
-            self.in_transit.push_back(SentMessage { end: self.sent, sent_at: now, is_timed, is_limited });
+            let (is_timed, is_limited) = (
+                bytes >= ACKNOWLEDGED_BYTES as u64,
+                self.sent - acknowledged > self.size / 2,
+            );
+            self.in_transit.push_back(SentMessage {
+                end: self.sent,
+                sent_at: now,
+                is_timed,
+                is_limited,
+            });
         }
     }
 
@@ -79,9 +87,17 @@ impl Window {
         let before = self.acknowledged.unwrap_or_default();
         let received = received.clamp(before, self.sent);
         self.acknowledged = Some(received);
-        let arrived = std::iter::from_fn(|| self.in_transit.pop_front_if(|message| message.end <= received));
-        let Some(newest) = arrived.filter(|message| message.is_timed).last() else { return };
-        let (trip, change) = (now.since(newest.sent_at), (received - before) / CHANGE_DIVISOR);
+        let arrived = std::iter::from_fn(|| {
+            self.in_transit
+                .pop_front_if(|message| message.end <= received)
+        });
+        let Some(newest) = arrived.filter(|message| message.is_timed).last() else {
+            return;
+        };
+        let (trip, change) = (
+            now.since(newest.sent_at),
+            (received - before) / CHANGE_DIVISOR,
+        );
         self.shortest_trip = self.shortest_trip.min(trip);
         if trip > self.shortest_trip + DELAY_MAX {
             self.size = self.size.saturating_sub(change).max(SIZE_MIN);

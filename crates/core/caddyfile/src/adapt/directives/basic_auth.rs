@@ -15,8 +15,16 @@ pub(crate) fn read(
     let Some(lines) = directive.block.as_ref().filter(|_| arguments.len() <= 2) else {
         return line::usage_error(directive, "basic_auth { USER HASH }", notes);
     };
-    if let Some(other) = arguments.first().filter(|algorithm| algorithm.text != "bcrypt") {
-        return line::unknown("algorithm", other, "hash the passwords with `htpasswd -nB USER`", notes);
+    if let Some(other) = arguments
+        .first()
+        .filter(|algorithm| algorithm.text != "bcrypt")
+    {
+        return line::unknown(
+            "algorithm",
+            other,
+            "hash the passwords with `htpasswd -nB USER`",
+            notes,
+        );
     }
     let mut users = BTreeMap::new();
     for one in lines {
@@ -34,12 +42,22 @@ pub(crate) fn read(
         }
         // This is `$2` in base64, as Caddy before 2.6 printed it.
         if hash.text.starts_with("JDJ") {
-            return notes.error(&hash.place, "the hash is in base64", "decode it with `base64 -d`");
+            return notes.error(
+                &hash.place,
+                "the hash is in base64",
+                "decode it with `base64 -d`",
+            );
         }
-        if users.insert(one.name.text.clone(), hash.text.clone()).is_some() {
+        if users
+            .insert(one.name.text.clone(), hash.text.clone())
+            .is_some()
+        {
             let what = format!("the user `{}` appears twice", shown(&one.name.text));
             return notes.error(&one.name.place, what, "remove one line");
         }
     }
-    Some(BasicAuthSpec { realm: arguments.get(1).map(|realm| realm.text.clone()), users })
+    Some(BasicAuthSpec {
+        realm: arguments.get(1).map(|realm| realm.text.clone()),
+        users,
+    })
 }

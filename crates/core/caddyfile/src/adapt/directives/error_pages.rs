@@ -47,8 +47,11 @@ pub(crate) fn read(directive: &Directive, notes: &mut Diagnostics) -> Option<Err
     let mut all = ErrorPageSpec::default();
     for word in &directive.arguments {
         let pattern = StatusPattern::try_from(word.text.clone()).ok();
-        all.on
-            .push(pattern.or_else(|| line::unknown("status", word, "write it as in `404` or `5xx`", notes))?);
+        all.on.push(
+            pattern.or_else(|| {
+                line::unknown("status", word, "write it as in `404` or `5xx`", notes)
+            })?,
+        );
     }
     let statuses: Statuses = ERRORS.filter(|status| all.is_for(*status)).collect();
     let mut drafts = vec![(statuses.clone(), Draft::default())];
@@ -59,7 +62,10 @@ pub(crate) fn read(directive: &Directive, notes: &mut Diagnostics) -> Option<Err
     complete.sort_by_key(|(statuses, _)| statuses.len());
     let pages = complete.into_iter().map(|(own, draft)| {
         covered.extend(&own);
-        ErrorPageSpec { on: patterns(&own, &covered), ..draft.page }
+        ErrorPageSpec {
+            on: patterns(&own, &covered),
+            ..draft.page
+        }
     });
     Some(ErrorPages {
         place: directive.name.place.clone(),
@@ -72,10 +78,17 @@ pub(crate) fn read(directive: &Directive, notes: &mut Diagnostics) -> Option<Err
 fn patterns(own: &Statuses, covered: &Statuses) -> Vec<StatusPattern> {
     let is_whole = |class: u16| covered.range(class * 100..(class + 1) * 100).count() == 100;
     let name = |status: &u16| {
-        if is_whole(status / 100) { format!("{}xx", status / 100) } else { status.to_string() }
+        if is_whole(status / 100) {
+            format!("{}xx", status / 100)
+        } else {
+            status.to_string()
+        }
     };
     let names: BTreeSet<_> = own.iter().map(name).collect();
-    names.into_iter().filter_map(|name| name.try_into().ok()).collect()
+    names
+        .into_iter()
+        .filter_map(|name| name.try_into().ok())
+        .collect()
 }
 
 /// Runs a block for these statuses.
@@ -89,11 +102,21 @@ fn run<'d>(
     let (matchers, mut lines): (Vec<_>, Vec<_>) =
         lines.iter().partition(|one| one.name.text.starts_with('@'));
     for one in matchers {
-        let statuses = matcher(one).or_else(|| line::unknown("matcher", &one.name, MATCHER_REMEDY, notes));
+        let statuses =
+            matcher(one).or_else(|| line::unknown("matcher", &one.name, MATCHER_REMEDY, notes));
         named.insert(&one.name.text, statuses.unwrap_or_default());
     }
-    let has_matcher = |one: &Directive| one.arguments.first().is_some_and(|word| word.text.starts_with('@'));
-    lines.sort_by_key(|one| (ORDER.iter().position(|name| *name == one.name.text), !has_matcher(one)));
+    let has_matcher = |one: &Directive| {
+        one.arguments
+            .first()
+            .is_some_and(|word| word.text.starts_with('@'))
+    };
+    lines.sort_by_key(|one| {
+        (
+            ORDER.iter().position(|name| *name == one.name.text),
+            !has_matcher(one),
+        )
+    });
     let mut taken = BTreeMap::<&str, Statuses>::new();
     for one in lines {
         let name = one.name.text.as_str();
@@ -113,12 +136,19 @@ fn run<'d>(
             statuses.retain(|status| taken.insert(*status));
         }
         if name == "handle" {
-            run(one.block.as_deref().unwrap_or_default(), &statuses, named.clone(), drafts, notes);
+            run(
+                one.block.as_deref().unwrap_or_default(),
+                &statuses,
+                named.clone(),
+                drafts,
+                notes,
+            );
             continue;
         }
         for (own, mut draft) in std::mem::take(drafts) {
-            let (chosen, others): (Statuses, Statuses) =
-                own.iter().partition(|status| statuses.contains(status) && !draft.is_complete);
+            let (chosen, others): (Statuses, Statuses) = own
+                .iter()
+                .partition(|status| statuses.contains(status) && !draft.is_complete);
             drafts.extend((!others.is_empty()).then(|| (others, draft.clone())));
             if !chosen.is_empty() {
                 draft.apply(one, arguments, notes);
@@ -136,17 +166,30 @@ fn matcher(definition: &Directive) -> Option<Statuses> {
         (all @ [_], None) => all,
         _ => return None,
     };
-    let text: String = words.iter().flat_map(|word| word.text.split_whitespace()).collect();
+    let text: String = words
+        .iter()
+        .flat_map(|word| word.text.split_whitespace())
+        .collect();
     let all_of = |text: &str| {
-        text.split("&&").try_fold(ERRORS.collect::<Statuses>(), |all, term| Some(&all & &comparison(term)?))
+        text.split("&&")
+            .try_fold(ERRORS.collect::<Statuses>(), |all, term| {
+                Some(&all & &comparison(term)?)
+            })
     };
-    text.split("||").try_fold(Statuses::new(), |any, text| Some(&any | &all_of(text)?))
+    text.split("||")
+        .try_fold(Statuses::new(), |any, text| Some(&any | &all_of(text)?))
 }
 
 fn comparison(term: &str) -> Option<Statuses> {
-    let rest = STATUS.into_iter().find_map(|name| term.strip_prefix(name))?;
+    let rest = STATUS
+        .into_iter()
+        .find_map(|name| term.strip_prefix(name))?;
     if let Some(list) = rest.strip_prefix("in[") {
-        return list.strip_suffix(']')?.split(',').map(|status| status.parse().ok()).collect();
+        return list
+            .strip_suffix(']')?
+            .split(',')
+            .map(|status| status.parse().ok())
+            .collect();
     }
     let (operator, number) = rest.split_at(rest.find(|c: char| c.is_ascii_digit())?);
     let holds: fn(&u16, &u16) -> bool = match operator {
@@ -163,14 +206,26 @@ fn comparison(term: &str) -> Option<Statuses> {
 }
 
 impl Draft {
-    fn apply(&mut self, one: &Directive, arguments: &[Word], notes: &mut Diagnostics) -> Option<()> {
+    fn apply(
+        &mut self,
+        one: &Directive,
+        arguments: &[Word],
+        notes: &mut Diagnostics,
+    ) -> Option<()> {
         let place = &one.name.place;
         match (one.name.text.as_str(), arguments) {
             ("root", [root]) => self.root = files::root(root, notes)?,
-            ("rewrite", [path]) => self.path = Some(template::literal(&with_page_variables(path), notes)?),
+            ("rewrite", [path]) => {
+                self.path = Some(template::literal(&with_page_variables(path), notes)?)
+            }
             ("header", _) => {
-                let changes =
-                    HeaderChanges::read(place, arguments, one.block.as_deref(), HeaderSide::Answer, notes)?;
+                let changes = HeaderChanges::read(
+                    place,
+                    arguments,
+                    one.block.as_deref(),
+                    HeaderSide::Answer,
+                    notes,
+                )?;
                 let edits = headers::combine([&changes], notes)?;
                 if !edits.remove.is_empty() || !edits.replace.is_empty() {
                     notes.warn(
@@ -183,12 +238,17 @@ impl Draft {
                     self.page.headers.insert(name, fixed(&value, place, notes)?);
                 }
             }
-            ("encode", _) => notes.warn(place, "the site's own `encode` applies to error pages", "remove it"),
+            ("encode", _) => notes.warn(
+                place,
+                "the site's own `encode` applies to error pages",
+                "remove it",
+            ),
             ("redir", _) => {
                 let redirect = response::redirect(one, arguments, notes)?;
-                self.page
-                    .headers
-                    .insert("Location".to_owned().try_into().ok()?, fixed(&redirect.to, place, notes)?);
+                self.page.headers.insert(
+                    "Location".to_owned().try_into().ok()?,
+                    fixed(&redirect.to, place, notes)?,
+                );
                 (self.page.status, self.is_complete) = (Some(redirect.status), true);
             }
             ("respond", _) => {
@@ -198,13 +258,18 @@ impl Draft {
                 };
                 let words: Vec<_> = arguments.iter().map(with_page_variables).collect();
                 let respond = response::respond(one, &words, notes)?;
-                self.page.status =
-                    words.last().and_then(|word| word.text.parse().ok()).filter(|it| *it == respond.status);
+                self.page.status = words
+                    .last()
+                    .and_then(|word| word.text.parse().ok())
+                    .filter(|it| *it == respond.status);
                 (self.page.body, self.is_complete) = (fixed(&respond.body, place, notes)?, true);
             }
             ("file_server", []) => self.serve_file(one, notes)?,
             (name, _) => {
-                let what = format!("this use of `{}` is not supported in `handle_errors`", shown(name));
+                let what = format!(
+                    "this use of `{}` is not supported in `handle_errors`",
+                    shown(name)
+                );
                 return notes.error(
                     place,
                     what,
@@ -218,10 +283,15 @@ impl Draft {
     fn serve_file(&mut self, server: &Directive, notes: &mut Diagnostics) -> Option<()> {
         for one in server.block.iter().flatten() {
             match one.name.text.as_str() {
-                "root" => self.root = files::root(line::one(one, "root /DIRECTORY", notes)?, notes)?,
+                "root" => {
+                    self.root = files::root(line::one(one, "root /DIRECTORY", notes)?, notes)?
+                }
                 "status" => {
-                    self.page.status =
-                        Some(line::number(one, "status 503", notes)?.try_into().unwrap_or(u16::MAX));
+                    self.page.status = Some(
+                        line::number(one, "status 503", notes)?
+                            .try_into()
+                            .unwrap_or(u16::MAX),
+                    );
                 }
                 _ => {
                     return line::unknown(
@@ -241,8 +311,15 @@ impl Draft {
             );
             return None;
         };
-        let index = if path.ends_with('/') { "index.html" } else { "" };
-        self.page.file = Some(format!("{}{index}", self.root.join(path.trim_start_matches('/')).display()));
+        let index = if path.ends_with('/') {
+            "index.html"
+        } else {
+            ""
+        };
+        self.page.file = Some(format!(
+            "{}{index}",
+            self.root.join(path.trim_start_matches('/')).display()
+        ));
         self.is_complete = true;
         Some(())
     }
@@ -250,9 +327,13 @@ impl Draft {
 
 /// Turns Caddy's placeholders for the error into the literal text `{status}` and `{reason}`.
 fn with_page_variables(word: &Word) -> Word {
-    let text = STATUS.into_iter().fold(word.text.clone(), |text, name| text.replace(name, r"\{status\}"));
+    let text = STATUS.into_iter().fold(word.text.clone(), |text, name| {
+        text.replace(name, r"\{status\}")
+    });
     Word {
-        text: REASON.into_iter().fold(text, |text, name| text.replace(name, r"\{reason\}")),
+        text: REASON
+            .into_iter()
+            .fold(text, |text, name| text.replace(name, r"\{reason\}")),
         ..word.clone()
     }
 }
@@ -279,8 +360,11 @@ pub(crate) fn of_route(
     for block in blocks {
         for mut page in block.pages.clone() {
             if let Some(file) = page.file.as_mut().filter(|file| !file.starts_with('/')) {
-                *file =
-                    root.or_else(|| missing_root(&block.place, notes))?.join(&*file).display().to_string();
+                *file = root
+                    .or_else(|| missing_root(&block.place, notes))?
+                    .join(&*file)
+                    .display()
+                    .to_string();
             }
             pages.push(page);
         }

@@ -25,12 +25,20 @@ pub(crate) fn root(word: &Word, notes: &mut Diagnostics) -> Option<PathBuf> {
 
 impl FileServer {
     /// `file_server [<matcher>] { ... }`.
-    pub(crate) fn read(directive: &Directive, arguments: &[Word], notes: &mut Diagnostics) -> Option<Self> {
+    pub(crate) fn read(
+        directive: &Directive,
+        arguments: &[Word],
+        notes: &mut Diagnostics,
+    ) -> Option<Self> {
         let mut spec = FilesSpec::new(PathBuf::new());
         spec.index.push("index.txt".to_owned());
         // Caddy hides its own configuration.
         spec.hide.push("Caddyfile".to_owned());
-        let mut server = Self { spec, hidden_paths: Vec::new(), passes_through: false };
+        let mut server = Self {
+            spec,
+            hidden_paths: Vec::new(),
+            passes_through: false,
+        };
         let errors = notes.errors.len();
         if let Some(word) = arguments.first() {
             unknown_option(word, notes);
@@ -39,8 +47,7 @@ impl FileServer {
             server.line(one, notes);
         }
         if server.passes_through && server.spec.hide.len() + server.hidden_paths.len() > 1 {
-            let what =
-                "with `pass_thru`, Caddy passes on a request for a hidden file; twinsite responds with 404";
+            let what = "with `pass_thru`, Caddy passes on a request for a hidden file; twinsite responds with 404";
             notes.warn(
                 &directive.name.place,
                 what,
@@ -55,8 +62,10 @@ impl FileServer {
             "root" => self.spec.root = root(line::one(one, "root /DIRECTORY", notes)?, notes)?,
             "index" => {
                 let names = line::some(one, "index NAME ...", notes)?;
-                self.spec.index =
-                    names.iter().map(|name| template::literal(name, notes)).collect::<Option<_>>()?;
+                self.spec.index = names
+                    .iter()
+                    .map(|name| template::literal(name, notes))
+                    .collect::<Option<_>>()?;
             }
             "hide" => {
                 for word in line::some(one, "hide NAME ...", notes)? {
@@ -64,7 +73,8 @@ impl FileServer {
                 }
             }
             "precompressed" if one.arguments.is_empty() => {
-                self.spec.precompressed = vec![FileEncoding::Br, FileEncoding::Zstd, FileEncoding::Gzip];
+                self.spec.precompressed =
+                    vec![FileEncoding::Br, FileEncoding::Zstd, FileEncoding::Gzip];
             }
             "precompressed" => {
                 for word in &one.arguments {
@@ -72,7 +82,14 @@ impl FileServer {
                         "br" => FileEncoding::Br,
                         "zstd" => FileEncoding::Zstd,
                         "gzip" => FileEncoding::Gzip,
-                        _ => return line::unknown("encoding", word, "use `br`, `zstd` and `gzip`", notes),
+                        _ => {
+                            return line::unknown(
+                                "encoding",
+                                word,
+                                "use `br`, `zstd` and `gzip`",
+                                notes,
+                            );
+                        }
                     });
                 }
             }
@@ -101,10 +118,17 @@ impl FileServer {
 
     /// Returns the condition under which it responds, if it passes other requests on.
     pub(crate) fn condition(&self) -> Option<FileCondition> {
-        let indexes = self.spec.index.iter().map(|name| format!("{{path}}/{name}"));
+        let indexes = self
+            .spec
+            .index
+            .iter()
+            .map(|name| format!("{{path}}/{name}"));
         let paths = std::iter::once("{path}".to_owned()).chain(indexes);
         let try_files = paths.filter_map(|path| path.parse().ok()).collect();
-        self.passes_through.then(|| FileCondition { root: self.spec.root.clone(), try_files })
+        self.passes_through.then(|| FileCondition {
+            root: self.spec.root.clone(),
+            try_files,
+        })
     }
 
     /// Returns the settings of a route; `None` if neither this directive nor the site has a root.
@@ -120,7 +144,11 @@ impl FileServer {
             });
             let below = hidden.collect::<Vec<_>>().join("/");
             if is_within {
-                spec.hide.push(if below.is_empty() { "*".to_owned() } else { format!("/{below}") });
+                spec.hide.push(if below.is_empty() {
+                    "*".to_owned()
+                } else {
+                    format!("/{below}")
+                });
             }
         }
         Some(spec)
@@ -150,7 +178,10 @@ pub(crate) fn condition(
     block: &[Directive],
     notes: &mut Diagnostics,
 ) -> Option<FileCondition> {
-    let mut condition = FileCondition { root: PathBuf::new(), try_files: Vec::new() };
+    let mut condition = FileCondition {
+        root: PathBuf::new(),
+        try_files: Vec::new(),
+    };
     let mut paths: Vec<&Word> = paths.iter().collect();
     for one in block {
         match one.name.text.as_str() {

@@ -2,7 +2,9 @@
 
 mod combined;
 
-pub(crate) use combined::{combine, combine_for_upstream, combine_with_upstream, in_response_order};
+pub(crate) use combined::{
+    combine, combine_for_upstream, combine_with_upstream, in_response_order,
+};
 
 use super::rewrite;
 use crate::adapt::diagnostics::{Diagnostics, shown};
@@ -43,7 +45,11 @@ pub(crate) struct HeaderChanges {
 
 impl HeaderChanges {
     pub(crate) fn none(place: &SourceLocation) -> Self {
-        Self { place: place.clone(), list: Vec::new(), is_deferred: false }
+        Self {
+            place: place.clone(),
+            list: Vec::new(),
+            is_deferred: false,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -73,10 +79,16 @@ impl HeaderChanges {
             }
             _ => {
                 let remedy = match of {
-                    HeaderSide::Request => "write `request_header FIELD VALUE`, one line for each header",
+                    HeaderSide::Request => {
+                        "write `request_header FIELD VALUE`, one line for each header"
+                    }
                     HeaderSide::Answer => "write `header FIELD VALUE`, or a block of such lines",
                 };
-                return notes.error(place, "the headers are missing, or are in an unsupported form", remedy);
+                return notes.error(
+                    place,
+                    "the headers are missing, or are in an unsupported form",
+                    remedy,
+                );
             }
         }
         changes.put_in_order();
@@ -89,7 +101,11 @@ impl HeaderChanges {
             "defer" if line.arguments.is_empty() && line.block.is_none() => self.is_deferred = true,
             "match" => {
                 let remedy = "change the headers of all responses of the route";
-                notes.error::<()>(place, "`match` tests the response, which a route cannot do", remedy);
+                notes.error::<()>(
+                    place,
+                    "`match` tests the response, which a route cannot do",
+                    remedy,
+                );
             }
             _ if line.block.is_some() => {
                 notes.error::<()>(place, "a header takes no block", "write `FIELD VALUE`");
@@ -99,14 +115,25 @@ impl HeaderChanges {
     }
 
     /// `[+|-|>|?]FIELD [VALUE]`, or `FIELD FIND REPLACEMENT`.
-    pub(crate) fn line(&mut self, field: &Word, values: &[Word], of: HeaderSide, notes: &mut Diagnostics) {
-        let Some((name, what)) = self.change(field, values, of, notes) else { return };
+    pub(crate) fn line(
+        &mut self,
+        field: &Word,
+        values: &[Word],
+        of: HeaderSide,
+        notes: &mut Diagnostics,
+    ) {
+        let Some((name, what)) = self.change(field, values, of, notes) else {
+            return;
+        };
         let is_same = |(other, done): &(HeaderName, HeaderOp)| {
             *other == name && mem::discriminant(done) == mem::discriminant(&what)
         };
-        if matches!(what, HeaderOp::Set(_) | HeaderOp::Default(_)) && self.list.iter().any(is_same) {
-            let problem =
-                format!("`{}` is written twice, and only the last value applies", shown(&field.text));
+        if matches!(what, HeaderOp::Set(_) | HeaderOp::Default(_)) && self.list.iter().any(is_same)
+        {
+            let problem = format!(
+                "`{}` is written twice, and only the last value applies",
+                shown(&field.text)
+            );
             notes.warn(&field.place, problem, "write it once");
         }
         self.list.push((name, what));
@@ -124,10 +151,16 @@ impl HeaderChanges {
     }
 
     /// Keeps the meaning of the placeholders although a rewrite follows. A route evaluates them after all its rewrites.
-    pub(crate) fn precede(&mut self, rewrite: &RewriteSpec, is_first: bool, notes: &mut Diagnostics) {
+    pub(crate) fn precede(
+        &mut self,
+        rewrite: &RewriteSpec,
+        is_first: bool,
+        notes: &mut Diagnostics,
+    ) {
         let mut is_lost = false;
         for (_, what) in self.list.iter_mut().filter(|_| !self.is_deferred) {
-            let (HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value)) = what else {
+            let (HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value)) = what
+            else {
                 continue;
             };
             value.change_variables(|variable| match variable {
@@ -135,14 +168,15 @@ impl HeaderChanges {
                 Variable::Path if is_first => *variable = Variable::OriginalPath,
                 Variable::Query if is_first => *variable = Variable::OriginalQuery,
                 Variable::Uri | Variable::Path => is_lost = true,
-                Variable::Query | Variable::Parameter(_) => is_lost |= rewrite::changes_query(rewrite),
+                Variable::Query | Variable::Parameter(_) => {
+                    is_lost |= rewrite::changes_query(rewrite)
+                }
                 _ => {}
             });
         }
         if is_lost {
             let what = "a later rewrite changes the value of a placeholder in this header";
-            let remedy =
-                "use `{http.request.orig_uri}`, or set the header after the last rewrite, in a `route` block";
+            let remedy = "use `{http.request.orig_uri}`, or set the header after the last rewrite, in a `route` block";
             notes.error::<()>(&self.place, what, remedy);
         }
     }
@@ -160,9 +194,15 @@ impl HeaderChanges {
         };
         if sign == "?" && of == HeaderSide::Request {
             let remedy = "write `@absent header !FIELD`, and `request_header @absent FIELD VALUE`";
-            return notes.error(&field.place, "Caddy has a default value only for a response header", remedy);
+            return notes.error(
+                &field.place,
+                "Caddy has a default value only for a response header",
+                remedy,
+            );
         }
-        let is_for_upgrades = ["connection", "upgrade"].iter().any(|it| name.eq_ignore_ascii_case(it));
+        let is_for_upgrades = ["connection", "upgrade"]
+            .iter()
+            .any(|it| name.eq_ignore_ascii_case(it));
         if is_for_upgrades && of == HeaderSide::Request && sign.is_empty() {
             let what = format!(
                 "`{}` is not needed, because twinsite forwards upgrades by itself; it was omitted",
@@ -194,13 +234,20 @@ impl HeaderChanges {
                     "Caddy sends `{}` with an empty value; twinsite sends no empty header",
                     shown(&field.text)
                 );
-                notes.warn(&field.place, what, "write a value, or `-` before the name to remove the header");
+                notes.warn(
+                    &field.place,
+                    what,
+                    "write a value, or `-` before the name to remove the header",
+                );
                 return matches!(sign, "" | ">").then_some((name, HeaderOp::Remove));
             }
             [find, replacement] if matches!(sign, "" | ">") => {
                 return Some((
                     name,
-                    HeaderOp::Replace(line::regex(find, notes)?, template::read(replacement, notes)?),
+                    HeaderOp::Replace(
+                        line::regex(find, notes)?,
+                        template::read(replacement, notes)?,
+                    ),
                 ));
             }
             [.., last] => {
@@ -241,7 +288,13 @@ fn header_name(name: &str, field: &Word, notes: &mut Diagnostics) -> Option<Head
         return notes.error(&field.place, what, "name each header");
     }
     HeaderName::try_from(name.to_owned())
-        .map_err(|error| notes.error::<()>(&field.place, error.to_string(), "write a name as in `X-Real-IP`"))
+        .map_err(|error| {
+            notes.error::<()>(
+                &field.place,
+                error.to_string(),
+                "write a name as in `X-Real-IP`",
+            )
+        })
         .ok()
 }
 

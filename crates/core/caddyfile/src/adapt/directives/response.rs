@@ -17,7 +17,11 @@ pub(crate) fn redirect(
         [to, code] => (to, Some(code)),
         [] if directive.arguments.len() == 1 => {
             let what = "the only argument is read as a matcher, so the redirect has no target";
-            return notes.error(&directive.name.place, what, "write `redir * /path`, or `redir /from /to`");
+            return notes.error(
+                &directive.name.place,
+                what,
+                "write `redir * /path`, or `redir /from /to`",
+            );
         }
         _ => return line::usage_error(directive, "redir https://{host}{uri} permanent", notes),
     };
@@ -33,7 +37,11 @@ pub(crate) fn redirect(
         Some(other) => {
             let what = format!("`{}` is not a supported redirect status", shown(other));
             let place = code.map_or(&directive.name.place, |code| &code.place);
-            return notes.error(place, what, "write `temporary`, `permanent`, 301, 302, 303, 307 or 308");
+            return notes.error(
+                place,
+                what,
+                "write `temporary`, `permanent`, 301, 302, 303, 307 or 308",
+            );
         }
     };
     let target = template::read(to, notes)?;
@@ -53,7 +61,8 @@ pub(crate) fn respond(
     arguments: &[Word],
     notes: &mut Diagnostics,
 ) -> Option<RespondSpec> {
-    let is_status = |word: &Word| word.text.len() == 3 && word.text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_status =
+        |word: &Word| word.text.len() == 3 && word.text.bytes().all(|byte| byte.is_ascii_digit());
     let (mut body, status) = match arguments {
         [] => (None, None),
         [status] if is_status(status) => (None, Some(status)),
@@ -71,9 +80,20 @@ pub(crate) fn respond(
         match one.name.text.as_str() {
             "body" => body = Some(line::one(one, "body TEXT", notes)?),
             "close" => {
-                notes.warn(&one.name.place, "`close` was omitted, so the connection stays open", "remove it");
+                notes.warn(
+                    &one.name.place,
+                    "`close` was omitted, so the connection stays open",
+                    "remove it",
+                );
             }
-            _ => return line::unknown("option", &one.name, "remove it; only `body` is supported", notes),
+            _ => {
+                return line::unknown(
+                    "option",
+                    &one.name,
+                    "remove it; only `body` is supported",
+                    notes,
+                );
+            }
         }
     }
     let status = match status {
@@ -86,10 +106,17 @@ pub(crate) fn respond(
             }
         },
     };
-    let text = body.map_or_else(|| Some(Template::default()), |body| template::body(body, notes))?;
+    let text = body.map_or_else(
+        || Some(Template::default()),
+        |body| template::body(body, notes),
+    )?;
     // RFC 9110 sections 15.3.5, 15.3.6 and 15.4.5.
     if let (204 | 205 | 304, Some(body)) = (status, body.filter(|_| !text.parts().is_empty())) {
-        return notes.error(&body.place, format!("an answer of status {status} has no body"), "remove it");
+        return notes.error(
+            &body.place,
+            format!("an answer of status {status} has no body"),
+            "remove it",
+        );
     }
     Some(RespondSpec { status, body: text })
 }
@@ -106,7 +133,11 @@ pub(crate) fn encode(
         match one.name.text.as_str() {
             "gzip" | "zstd" => {
                 if let Some(level) = one.arguments.first() {
-                    return notes.error(&level.place, "twinsite chooses the compression level", "remove it");
+                    return notes.error(
+                        &level.place,
+                        "twinsite chooses the compression level",
+                        "remove it",
+                    );
                 }
                 names.push(&one.name);
             }
@@ -155,7 +186,10 @@ pub(crate) fn error(
         _ => None,
     };
     let status = status.or_else(|| line::usage_error(directive, "error MESSAGE STATUS", notes))?;
-    Some(RespondSpec { status, body: Template::default() })
+    Some(RespondSpec {
+        status,
+        body: Template::default(),
+    })
 }
 
 /// `request_body [<matcher>] { max_size SIZE }`. Returns `None` also if there is no limit.
@@ -182,7 +216,9 @@ pub(crate) fn request_body(
 }
 
 pub(crate) fn bytes(size: &str) -> Option<u64> {
-    let end = size.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(size.len());
+    let end = size
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
+        .unwrap_or(size.len());
     let (number, unit) = size.split_at(end);
     let unit: u128 = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
@@ -198,7 +234,11 @@ pub(crate) fn bytes(size: &str) -> Option<u64> {
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let bytes = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit)? / scale;
+    let bytes = format!("{whole}{fraction}")
+        .parse::<u128>()
+        .ok()?
+        .checked_mul(unit)?
+        / scale;
     // TOML has signed integers.
     i64::try_from(bytes).ok().map(i64::unsigned_abs)
 }

@@ -58,16 +58,28 @@ impl ParsedMatcher {
             }
             _ => {
                 let what = format!("the matcher `{}` is empty", shown(&name.text));
-                return notes.error(&name.place, what, "write `@name path /a /b`, or a block of such lines");
+                return notes.error(
+                    &name.place,
+                    what,
+                    "write `@name path /a /b`, or a block of such lines",
+                );
             }
         }
         if notes.errors.len() > errors {
             return None;
         }
-        self.finish(name.text.trim_start_matches('@').to_owned()).or_else(|| {
-            let what = format!("`{}` expands to more than {ALTERNATIVES_MAX} routes", shown(&name.text));
-            notes.error(&name.place, what, "name fewer paths and values in one matcher")
-        })
+        self.finish(name.text.trim_start_matches('@').to_owned())
+            .or_else(|| {
+                let what = format!(
+                    "`{}` expands to more than {ALTERNATIVES_MAX} routes",
+                    shown(&name.text)
+                );
+                notes.error(
+                    &name.place,
+                    what,
+                    "name fewer paths and values in one matcher",
+                )
+            })
     }
 
     fn add(
@@ -97,17 +109,25 @@ impl ParsedMatcher {
             let what = format!("`{name}` has no value, or an unexpected block");
             return notes.error(&kind.place, what, format!("write `{name} VALUE`"));
         }
-        if let Some(value) =
-            values.iter().find(|value| !name.ends_with("_regexp") && value.text.contains('{'))
+        if let Some(value) = values
+            .iter()
+            .find(|value| !name.ends_with("_regexp") && value.text.contains('{'))
         {
-            let what =
-                format!("`{}` has a placeholder, but a route matches only fixed text", shown(&value.text));
+            let what = format!(
+                "`{}` has a placeholder, but a route matches only fixed text",
+                shown(&value.text)
+            );
             return notes.error(&value.place, what, "write the literal text");
         }
         match name {
-            "path" => values.iter().try_for_each(|value| self.path(value, notes))?,
+            "path" => values
+                .iter()
+                .try_for_each(|value| self.path(value, notes))?,
             "host" => values.iter().for_each(|value| self.host(value, notes)),
-            "method" => self.rest.methods.extend(values.iter().map(|value| value.text.to_ascii_uppercase())),
+            "method" => self
+                .rest
+                .methods
+                .extend(values.iter().map(|value| value.text.to_ascii_uppercase())),
             "header" => self.header(kind, values, notes),
             "query" => values.iter().for_each(|value| self.query(value, notes)),
             "protocol" => self.protocol(values, notes),
@@ -128,8 +148,11 @@ impl ParsedMatcher {
             let what = format!("`not` is nested more than {NEGATIONS_MAX} deep");
             return notes.error(&kind.place, what, "remove two of them");
         }
-        let inner =
-            Self { negations: self.negations + 1, ..Self::default() }.read(kind, values, block, notes)?;
+        let inner = Self {
+            negations: self.negations + 1,
+            ..Self::default()
+        }
+        .read(kind, values, block, notes)?;
         self.rest.excluded.extend(inner.alternatives);
         Some(())
     }
@@ -142,15 +165,20 @@ impl ParsedMatcher {
             _ if text.contains('{') => {
                 Some("a route matches only a fixed path, without a placeholder".to_owned())
             }
-            Ok(_) if !is_plain && text.contains(['[', '\\']) => Some("`*` is the only wildcard".to_owned()),
+            Ok(_) if !is_plain && text.contains(['[', '\\']) => {
+                Some("`*` is the only wildcard".to_owned())
+            }
             // Such a path is matched byte for byte, which only a route's own `path` does.
             Err(problem) if !is_plain || self.negations > 0 => Some(problem.to_string()),
             _ => None,
         };
         if let Some(problem) = problem {
-            let remedy =
-                "write it as in `/health`, `/static/*`, `*.js` or `/rooms/*/files`, or use `path_regexp`";
-            return notes.error(&value.place, format!("`{}`: {problem}", shown(text)), remedy);
+            let remedy = "write it as in `/health`, `/static/*`, `*.js` or `/rooms/*/files`, or use `path_regexp`";
+            return notes.error(
+                &value.place,
+                format!("`{}`: {problem}", shown(text)),
+                remedy,
+            );
         }
         self.paths.push(text.clone());
         Some(())
@@ -160,9 +188,13 @@ impl ParsedMatcher {
     fn regex(&mut self, kind: &Word, values: &[Word], notes: &mut Diagnostics) -> Option<()> {
         let mut table = MatchSpec::default();
         match (kind.text.as_str(), values) {
-            ("path_regexp", [regex] | [_, regex]) => table.path_regex = Some(line::regex(regex, notes)?),
+            ("path_regexp", [regex] | [_, regex]) => {
+                table.path_regex = Some(line::regex(regex, notes)?)
+            }
             ("header_regexp", [field, regex] | [_, field, regex]) => {
-                table.header_regex.insert(field.text.to_ascii_lowercase(), line::regex(regex, notes)?);
+                table
+                    .header_regex
+                    .insert(field.text.to_ascii_lowercase(), line::regex(regex, notes)?);
             }
             (name, _) => {
                 let remedy = "write `path_regexp NAME REGEX`, or `header_regexp NAME FIELD REGEX`";
@@ -181,8 +213,7 @@ impl ParsedMatcher {
     fn addresses(&mut self, kind: &Word, values: &[Word], notes: &mut Diagnostics) {
         match values {
             [first, words @ ..] if first.text == "forwarded" && !words.is_empty() => {
-                let what =
-                    "Caddy believes any `X-Forwarded-For` here; twinsite believes only trusted proxies";
+                let what = "Caddy believes any `X-Forwarded-For` here; twinsite believes only trusted proxies";
                 notes.warn(
                     &first.place,
                     what,
@@ -190,7 +221,9 @@ impl ParsedMatcher {
                 );
                 ranges::add(words, &mut self.addresses.client_ips, notes);
             }
-            _ if kind.text == "client_ip" => ranges::add(values, &mut self.addresses.client_ips, notes),
+            _ if kind.text == "client_ip" => {
+                ranges::add(values, &mut self.addresses.client_ips, notes)
+            }
             _ => ranges::add(values, &mut self.addresses.remote_ips, notes),
         }
     }
@@ -215,7 +248,10 @@ impl ParsedMatcher {
             && let Ok(any) = Pattern::try_from("*".to_owned())
         {
             let headers = BTreeMap::from([(name.to_ascii_lowercase(), any)]);
-            return self.rest.excluded.push(Condition { headers, ..Condition::default() });
+            return self.rest.excluded.push(Condition {
+                headers,
+                ..Condition::default()
+            });
         }
         let [name, value] = values else {
             let remedy = "write `header FIELD VALUE`; `*` at either end of the value is a wildcard";
@@ -223,37 +259,66 @@ impl ParsedMatcher {
             return;
         };
         if name.text.starts_with('!') {
-            let what = format!("`{}` tests for an absent header, which has no value", shown(&name.text));
-            notes.error::<()>(&name.place, what, "remove the value, or write `not header FIELD VALUE`");
+            let what = format!(
+                "`{}` tests for an absent header, which has no value",
+                shown(&name.text)
+            );
+            notes.error::<()>(
+                &name.place,
+                what,
+                "remove the value, or write `not header FIELD VALUE`",
+            );
             return;
         }
         // The protocols that define these headers ignore case in their values.
         let ignores_case = ["accept", "connection", "content-type", "host", "upgrade"];
         if value.text.chars().any(char::is_alphabetic)
-            && !ignores_case.iter().any(|it| name.text.eq_ignore_ascii_case(it))
+            && !ignores_case
+                .iter()
+                .any(|it| name.text.eq_ignore_ascii_case(it))
         {
             let what = "twinsite ignores case in the value of a header; Caddy does not";
-            notes.warn(&value.place, what, "write `header_regexp` if case matters, as in a secret");
+            notes.warn(
+                &value.place,
+                what,
+                "write `header_regexp` if case matters, as in a secret",
+            );
         }
         match Pattern::try_from(value.text.clone()) {
-            Ok(pattern) => self.headers.entry(name.text.to_ascii_lowercase()).or_default().push(pattern),
+            Ok(pattern) => self
+                .headers
+                .entry(name.text.to_ascii_lowercase())
+                .or_default()
+                .push(pattern),
             Err(error) => {
                 let what = format!("`{}`: {error}", shown(&value.text));
-                notes.error::<()>(&value.place, what, "write `*` at the ends of the value only");
+                notes.error::<()>(
+                    &value.place,
+                    what,
+                    "write `*` at the ends of the value only",
+                );
             }
         }
     }
 
     fn query(&mut self, value: &Word, notes: &mut Diagnostics) {
-        let parts = value.text.split_once('=').filter(|(name, _)| !name.is_empty());
-        let pattern = parts.map(|(name, wanted)| (name, wanted, Pattern::try_from(wanted.to_owned())));
+        let parts = value
+            .text
+            .split_once('=')
+            .filter(|(name, _)| !name.is_empty());
+        let pattern =
+            parts.map(|(name, wanted)| (name, wanted, Pattern::try_from(wanted.to_owned())));
         match pattern {
             Some((name, wanted, Ok(pattern))) if wanted == "*" || !wanted.contains('*') => {
                 self.query.entry(name.to_owned()).or_default().push(pattern);
             }
             _ => {
                 let what = format!("`{}` is not a parameter and its value", shown(&value.text));
-                notes.error::<()>(&value.place, what, "write `NAME=VALUE`, or `NAME=*` for any value");
+                notes.error::<()>(
+                    &value.place,
+                    what,
+                    "write `NAME=VALUE`, or `NAME=*` for any value",
+                );
             }
         }
     }
@@ -271,7 +336,11 @@ impl ParsedMatcher {
             }
             Ok(_) => {
                 let place = &values[0].place;
-                notes.error::<()>(place, "`http` and `https` exclude each other", "write one of them");
+                notes.error::<()>(
+                    place,
+                    "`http` and `https` exclude each other",
+                    "write one of them",
+                );
             }
             Err(value) => {
                 let what = format!("the protocol `{}` cannot be matched", shown(&value.text));
@@ -292,11 +361,17 @@ impl ParsedMatcher {
         for path in &self.paths {
             match PathGlob::try_from(path.clone()) {
                 Ok(glob) if needs_list => globs.push(glob),
-                _ => all.push(Condition { paths: Paths::new(path).ok()?, ..self.rest.clone() }),
+                _ => all.push(Condition {
+                    paths: Paths::new(path).ok()?,
+                    ..self.rest.clone()
+                }),
             }
         }
         if needs_list {
-            self.rest.tables.push(MatchSpec { paths: globs, ..MatchSpec::default() });
+            self.rest.tables.push(MatchSpec {
+                paths: globs,
+                ..MatchSpec::default()
+            });
         }
         if needs_list || all.is_empty() {
             all.push(self.rest);
@@ -312,7 +387,11 @@ impl ParsedMatcher {
             })?;
         }
         let only_path = self.paths.pop().filter(|_| self.paths.is_empty());
-        (all.len() <= ALTERNATIVES_MAX).then_some(Matcher { alternatives: all, only_path, name })
+        (all.len() <= ALTERNATIVES_MAX).then_some(Matcher {
+            alternatives: all,
+            only_path,
+            name,
+        })
     }
 }
 

@@ -31,7 +31,10 @@ impl Policy {
         let block = one.block.as_deref().unwrap_or_default();
         let hash = |key: String, notes: &mut Diagnostics| {
             let usage = format!("lb_policy {} NAME", name.text);
-            key.parse().ok().map(Self::Hash).or_else(|| line::usage_error(one, &usage, notes))
+            key.parse()
+                .ok()
+                .map(Self::Hash)
+                .or_else(|| line::usage_error(one, &usage, notes))
         };
         match (name.text.as_str(), options, block) {
             ("cookie", _, _) => cookie(name, block, notes),
@@ -39,7 +42,10 @@ impl Policy {
             ("uri_hash", [], []) => hash("{uri}".to_owned(), notes),
             ("query" | "header", [key], _) => {
                 if let Some(option) = block.first() {
-                    let what = format!("a request without the {} goes by its client's address", name.text);
+                    let what = format!(
+                        "a request without the {} goes by its client's address",
+                        name.text
+                    );
                     notes.warn(&option.name.place, what, "remove the block");
                 }
                 match (name.text.as_str(), key.text.as_str()) {
@@ -95,7 +101,11 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
         }
     };
     if let Some(option) = options.first() {
-        return notes.error(&option.place, format!("the policy `{}` has no options", name.text), "remove it");
+        return notes.error(
+            &option.place,
+            format!("the policy `{}` has no options", name.text),
+            "remove it",
+        );
     }
     Some(balance)
 }
@@ -103,13 +113,24 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
 /// `cookie [NAME [SECRET]] { fallback POLICY; max_age DURATION }`. No message quotes the secret.
 fn cookie(name: &Word, block: &[Directive], notes: &mut Diagnostics) -> Option<Policy> {
     let what = "twinsite sets its own cookie, `twinsite-upstream`, which needs no secret and lasts until the browser closes";
-    notes.warn(&name.place, what, "expect each client to be balanced once more, at the switch");
+    notes.warn(
+        &name.place,
+        what,
+        "expect each client to be balanced once more, at the switch",
+    );
     let mut balance = Balance::RoundRobin;
     for one in block {
         match (one.name.text.as_str(), one.arguments.as_slice()) {
             ("fallback", [policy, options @ ..]) => balance = plain(policy, options, notes)?,
             ("max_age", [_]) => {}
-            _ => return line::unknown("option", &one.name, "write `fallback POLICY`, or remove it", notes),
+            _ => {
+                return line::unknown(
+                    "option",
+                    &one.name,
+                    "write `fallback POLICY`, or remove it",
+                    notes,
+                );
+            }
         }
     }
     Some(Policy::Cookie(balance))

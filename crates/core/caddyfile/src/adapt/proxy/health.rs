@@ -31,12 +31,26 @@ impl ParsedHealth {
     pub(crate) fn warn_of_defaults(&self, place: &SourceLocation, notes: &mut Diagnostics) {
         let ours = HealthSpec::default();
         if self.timeout.is_none() {
-            let what = format!("Caddy waits 5s for the health page, and twinsite {}", ours.timeout);
-            notes.warn(place, what, "keep this if the page is fast, or write `health_timeout`");
+            let what = format!(
+                "Caddy waits 5s for the health page, and twinsite {}",
+                ours.timeout
+            );
+            notes.warn(
+                place,
+                what,
+                "keep this if the page is fast, or write `health_timeout`",
+            );
         }
         if self.interval.is_none() {
-            let what = format!("Caddy probes every 30s, and each node of twinsite every {}", ours.interval);
-            notes.warn(place, what, "keep this if the page is cheap, or write `health_interval`");
+            let what = format!(
+                "Caddy probes every 30s, and each node of twinsite every {}",
+                ours.interval
+            );
+            notes.warn(
+                place,
+                what,
+                "keep this if the page is cheap, or write `health_interval`",
+            );
         }
     }
 
@@ -47,16 +61,19 @@ impl ParsedHealth {
         let place = || line.name.place.clone();
         match line.name.text.as_str() {
             "health_interval" => {
-                self.interval = duration::of_line(line, 50 * MS..=HOUR, notes).map(|it| (it, place()));
+                self.interval =
+                    duration::of_line(line, 50 * MS..=HOUR, notes).map(|it| (it, place()));
             }
             "health_timeout" => {
-                self.timeout = duration::of_line(line, 10 * MS..=HOUR / 12, notes).map(|it| (it, place()));
+                self.timeout =
+                    duration::of_line(line, 10 * MS..=HOUR / 12, notes).map(|it| (it, place()));
             }
             "health_passes" => self.rise = count(line, 100, notes).map(|it| (it, place())),
             "health_fails" => self.fall = count(line, 100, notes).map(|it| (it, place())),
             "max_fails" => self.eject_after = count(line, 10_000, notes).map(|it| (it, place())),
             "fail_duration" => {
-                self.eject_for = duration::of_line(line, 100 * MS..=HOUR, notes).map(|it| (it, place()));
+                self.eject_for =
+                    duration::of_line(line, 100 * MS..=HOUR, notes).map(|it| (it, place()));
             }
             _ => return false,
         }
@@ -90,7 +107,9 @@ impl Health {
         let durations = [&parsed.interval, &parsed.timeout, &parsed.eject_for];
         let counts = [&parsed.rise, &parsed.fall, &parsed.eject_after];
         let places = durations.into_iter().flatten().map(|(_, place)| place);
-        places.chain(counts.into_iter().flatten().map(|(_, place)| place)).next()
+        places
+            .chain(counts.into_iter().flatten().map(|(_, place)| place))
+            .next()
     }
 
     /// Merges the settings of one `reverse_proxy`. Earlier values win.
@@ -122,8 +141,13 @@ impl Health {
     }
 
     fn warn_of_slowness(&self, notes: &mut Diagnostics) {
-        let interval = self.first.as_ref().and_then(|parsed| parsed.interval.as_ref());
-        let (Some((_, place)), Some(spec)) = (interval, self.spec()) else { return };
+        let interval = self
+            .first
+            .as_ref()
+            .and_then(|parsed| parsed.interval.as_ref());
+        let (Some((_, place)), Some(spec)) = (interval, self.spec()) else {
+            return;
+        };
         let found = spec.interval.0 * spec.fall;
         if found > SLOW {
             let what = format!(
@@ -132,7 +156,11 @@ impl Health {
                 spec.fall,
                 spec.interval
             );
-            notes.warn(place, what, "write a shorter `health_interval`; twinsite's default is 1s");
+            notes.warn(
+                place,
+                what,
+                "write a shorter `health_interval`; twinsite's default is 1s",
+            );
         }
     }
 
@@ -141,8 +169,9 @@ impl Health {
         self.place()?;
         let parsed = self.first.as_ref()?;
         let mut spec = HealthSpec::default();
-        let duration =
-            |setting: &Option<(Duration, SourceLocation)>| setting.as_ref().map(|(it, _)| HumanDuration(*it));
+        let duration = |setting: &Option<(Duration, SourceLocation)>| {
+            setting.as_ref().map(|(it, _)| HumanDuration(*it))
+        };
         let count = |setting: &Option<(u32, SourceLocation)>| setting.as_ref().map(|(it, _)| *it);
         spec.interval = duration(&parsed.interval).unwrap_or(spec.interval);
         spec.timeout = duration(&parsed.timeout).unwrap_or(spec.timeout);
@@ -151,7 +180,9 @@ impl Health {
         spec.eject_for = duration(&parsed.eject_for).unwrap_or(spec.eject_for);
         // Caddy's default is one failure if `fail_duration` enables counting.
         let ejects = parsed.eject_for.as_ref().map(|_| 1);
-        spec.eject_after = count(&parsed.eject_after).or(ejects).unwrap_or(spec.eject_after);
+        spec.eject_after = count(&parsed.eject_after)
+            .or(ejects)
+            .unwrap_or(spec.eject_after);
         Some(spec)
     }
 }
@@ -167,7 +198,11 @@ fn keep<T: PartialEq>(
                 "twinsite checks each upstream once for all routes, and line {} sets a different value, which applies",
                 place.line
             );
-            notes.warn(&at, what, "use the same value for all routes, or set it under [health]");
+            notes.warn(
+                &at,
+                what,
+                "use the same value for all routes, or set it under [health]",
+            );
         }
         (None, setting) => *first = setting,
         _ => {}

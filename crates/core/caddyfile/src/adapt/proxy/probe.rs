@@ -58,8 +58,11 @@ impl Probe {
 
     /// The settings of an upstream. A Socket.IO service gets a probe that needs no session.
     pub(crate) fn overrides(&self, is_socket_io: bool, notes: &mut Diagnostics) -> ProbeOverrides {
-        let ProbeOverrides { path, port, host, .. } = &self.overrides;
-        if !is_socket_io || port.is_some() || path.as_ref().is_some_and(|path| path != SESSION_PATH) {
+        let ProbeOverrides {
+            path, port, host, ..
+        } = &self.overrides;
+        if !is_socket_io || port.is_some() || path.as_ref().is_some_and(|path| path != SESSION_PATH)
+        {
             return self.overrides.clone();
         }
         if let Some(place) = &self.place {
@@ -67,15 +70,25 @@ impl Probe {
                 "the meeting service needs its session store for `{SESSION_PATH}`, so all instances fail \
                  together with Redis; these upstreams now use `probe = \"socket.io\"`"
             );
-            notes.warn(place, what, "keep this, or write `probe = \"http\"` if your page needs no session");
+            notes.warn(
+                place,
+                what,
+                "keep this, or write `probe = \"http\"` if your page needs no session",
+            );
         }
-        ProbeOverrides { probe: Some(ProbeKind::SocketIo), host: host.clone(), ..ProbeOverrides::default() }
+        ProbeOverrides {
+            probe: Some(ProbeKind::SocketIo),
+            host: host.clone(),
+            ..ProbeOverrides::default()
+        }
     }
 }
 
 /// Moves the settings into `[health]` if all upstreams have the same.
 pub(crate) fn hoist(upstreams: &mut [UpstreamSpec], health: &mut HealthSpec) {
-    let Some(common) = upstreams.first().map(|upstream| upstream.health.clone()) else { return };
+    let Some(common) = upstreams.first().map(|upstream| upstream.health.clone()) else {
+        return;
+    };
     // In `[health]` the default path also accepts 404.
     if common.path.as_ref() == Some(&health.path)
         || upstreams.iter().any(|upstream| upstream.health != common)
@@ -94,19 +107,34 @@ pub(crate) fn hoist(upstreams: &mut [UpstreamSpec], health: &mut HealthSpec) {
 
 fn path(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
     let word = line::one(line, &format!("{} /PATH", line.name.text), notes)?;
-    let Err(problem) = probe_path(&word.text) else { return Some(word.text.clone()) };
-    notes.error(&word.place, format!("`{}`: {problem}", shown(&word.text)), "write a path as in `/health`")
+    let Err(problem) = probe_path(&word.text) else {
+        return Some(word.text.clone());
+    };
+    notes.error(
+        &word.place,
+        format!("`{}`: {problem}", shown(&word.text)),
+        "write a path as in `/health`",
+    )
 }
 
 fn port(line: &Directive, notes: &mut Diagnostics) -> Option<u16> {
     let number = line::number(line, "health_port PORT", notes)?;
     let port = u16::try_from(number).ok().filter(|port| *port > 0);
-    port.or_else(|| notes.error(&line.name.place, format!("{number} is out of bounds"), "use 1 to 65535"))
+    port.or_else(|| {
+        notes.error(
+            &line.name.place,
+            format!("{number} is out of bounds"),
+            "use 1 to 65535",
+        )
+    })
 }
 
 fn status(line: &Directive, notes: &mut Diagnostics) -> Option<Vec<u16>> {
     let word = line::one(line, "health_status CODE", notes)?;
-    let class = word.text.strip_suffix("xx").and_then(|digit| digit.parse::<u16>().ok());
+    let class = word
+        .text
+        .strip_suffix("xx")
+        .and_then(|digit| digit.parse::<u16>().ok());
     match (class, word.text.parse::<u16>()) {
         (Some(2), _) => Some(Vec::new()),
         (Some(class @ 3..=5), _) => Some((100 * class..100 * (class + 1)).collect()),
@@ -126,7 +154,12 @@ fn host(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
     let mut host = None;
     for header in headers {
         if !header.name.text.eq_ignore_ascii_case("host") {
-            return line::unknown("probe header", &header.name, "remove it: only `Host` can be set", notes);
+            return line::unknown(
+                "probe header",
+                &header.name,
+                "remove it: only `Host` can be set",
+                notes,
+            );
         }
         host = Some(line::one(header, "Host NAME", notes)?.text.clone());
     }

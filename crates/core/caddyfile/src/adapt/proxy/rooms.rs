@@ -18,7 +18,9 @@ const KEEP_OR_UNDO: &str = "keep this, or use `--keep-ip-hash` for Caddy's behav
 
 /// Whether a route is meant for Socket.IO: `/socket.io/*`, `/socket.io*`, or the same below a prefix.
 pub(crate) fn is_socket_io(spec: &RouteSpec) -> bool {
-    spec.path.to_ascii_lowercase().contains(SOCKET_IO.trim_end_matches('/'))
+    spec.path
+        .to_ascii_lowercase()
+        .contains(SOCKET_IO.trim_end_matches('/'))
 }
 
 /// Gives `room_query` to a Socket.IO route with several instances, or warns that it splits rooms.
@@ -32,7 +34,8 @@ pub(crate) fn keep_together(
     match rule.policy {
         Policy::Room => {}
         Policy::Plain(Balance::IpHash) if adapt_options.keep_ip_hash => {
-            let remedy = format!("omit `--keep-ip-hash`: the route then gets `room_query = \"{ROOM}\"`");
+            let remedy =
+                format!("omit `--keep-ip-hash`: the route then gets `room_query = \"{ROOM}\"`");
             notes.warn(place, SPLITS_ROOMS, remedy);
         }
         Policy::Plain(Balance::IpHash) => {
@@ -49,7 +52,8 @@ pub(crate) fn keep_together(
                 "`{}` is Socket.IO, and its polls and rooms are spread over all instances",
                 spec.path
             );
-            let remedy = format!("write `lb_policy ip_hash`, which becomes `room_query = \"{ROOM}\"` here");
+            let remedy =
+                format!("write `lb_policy ip_hash`, which becomes `room_query = \"{ROOM}\"` here");
             notes.warn(place, what, remedy);
         }
     }
@@ -63,12 +67,21 @@ pub(crate) fn keep_together_on_whole_sites(
 ) {
     for index in 0..routes.len() {
         let (before, after) = routes.split_at_mut(index);
-        let Some(Route { spec, spread_by: Some(place), .. }) = after.first_mut() else { continue };
+        let Some(Route {
+            spec,
+            spread_by: Some(place),
+            ..
+        }) = after.first_mut()
+        else {
+            continue;
+        };
         let is_of_site = |other: &RouteSpec| {
             (&other.hosts, other.matches.scheme, &other.matches.ports)
                 == (&spec.hosts, spec.matches.scheme, &spec.matches.ports)
         };
-        let is_served = before.iter().any(|other| is_of_site(&other.spec) && is_socket_io(&other.spec));
+        let is_served = before
+            .iter()
+            .any(|other| is_of_site(&other.spec) && is_socket_io(&other.spec));
         if is_served
             || is_socket_io(spec)
             || !covers_socket_io(spec)
@@ -98,7 +111,9 @@ pub(crate) fn keep_together_on_whole_sites(
 }
 
 fn covers_socket_io(spec: &RouteSpec) -> bool {
-    spec.path.strip_suffix('*').is_some_and(|begin| SOCKET_IO.starts_with(begin))
+    spec.path
+        .strip_suffix('*')
+        .is_some_and(|begin| SOCKET_IO.starts_with(begin))
 }
 
 /// Keeps Socket.IO polls on the same instance as the WebSockets of their room.
@@ -108,19 +123,23 @@ fn covers_socket_io(spec: &RouteSpec) -> bool {
 pub(crate) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagnostics) {
     for index in 1..=routes.len() {
         let (before, after) = routes.split_at_mut(index);
-        let Some(websockets) =
-            before.last().filter(|route| route.spread_by.is_some() && takes_websockets_alone(&route.spec))
+        let Some(websockets) = before
+            .last()
+            .filter(|route| route.spread_by.is_some() && takes_websockets_alone(&route.spec))
         else {
             continue;
         };
-        let polls =
-            after.iter_mut().map(|route| &mut route.spec).find(|spec| takes_polls(spec, &websockets.spec));
+        let polls = after
+            .iter_mut()
+            .map(|route| &mut route.spec)
+            .find(|spec| takes_polls(spec, &websockets.spec));
         let Some(polls) = polls.filter(|polls| {
             websockets.spec.room_query.is_some() && polls.upstreams == websockets.spec.upstreams
         }) else {
             let what = "Socket.IO begins with polls, which do not match here: they go to another route, and \
                         perhaps to an instance where their session is not known";
-            let remedy = "match only by path, unless all clients have `transports: [\"websocket\"]`";
+            let remedy =
+                "match only by path, unless all clients have `transports: [\"websocket\"]`";
             notes.warn(&websockets.place, what, remedy);
             continue;
         };
@@ -160,7 +179,11 @@ pub(crate) fn keep_logins_with_rooms(routes: &mut [Route]) {
 
 /// The upstreams of all Socket.IO routes.
 pub(crate) fn socket_io_upstreams(routes: &[Route]) -> BTreeSet<&UpstreamName> {
-    routes.iter().filter(|route| is_socket_io(&route.spec)).flat_map(|route| &route.spec.upstreams).collect()
+    routes
+        .iter()
+        .filter(|route| is_socket_io(&route.spec))
+        .flat_map(|route| &route.spec.upstreams)
+        .collect()
 }
 
 fn takes_websockets_alone(spec: &RouteSpec) -> bool {
@@ -173,5 +196,10 @@ fn takes_polls(spec: &RouteSpec, websockets: &RouteSpec) -> bool {
     let MatchSpec { scheme, ports, .. } = websockets.matches.clone();
     covers_socket_io(spec)
         && spec.hosts == websockets.hosts
-        && spec.matches == MatchSpec { scheme, ports, ..MatchSpec::default() }
+        && spec.matches
+            == MatchSpec {
+                scheme,
+                ports,
+                ..MatchSpec::default()
+            }
 }

@@ -60,13 +60,21 @@ impl Transport {
     }
 
     /// Sets the timeouts of a route, and warns of the limits that the Caddyfile does not have.
-    pub(crate) fn put_into(&self, spec: &mut RouteSpec, place: &SourceLocation, notes: &mut Diagnostics) {
+    pub(crate) fn put_into(
+        &self,
+        spec: &mut RouteSpec,
+        place: &SourceLocation,
+        notes: &mut Diagnostics,
+    ) {
         spec.connect_timeout = self.connect_timeout.unwrap_or(spec.connect_timeout);
         let head_timeout = self.head_timeout.into_iter().chain(self.read_timeout).min();
         let mut limits = Vec::new();
         match head_timeout {
             Some(timeout) => spec.response_timeout = HumanDuration(timeout.min(HOUR)),
-            None => limits.push(format!("a response or long poll after {}", spec.response_timeout)),
+            None => limits.push(format!(
+                "a response or long poll after {}",
+                spec.response_timeout
+            )),
         }
         match self.read_timeout {
             Some(timeout) => {
@@ -79,8 +87,10 @@ impl Transport {
             )),
         }
         if !limits.is_empty() {
-            let what =
-                format!("Caddy waits without a limit here; twinsite gives up on {}", limits.join(", on "));
+            let what = format!(
+                "Caddy waits without a limit here; twinsite gives up on {}",
+                limits.join(", on ")
+            );
             let remedy = "keep these timeouts, or write `read_timeout 1h` in `transport http`";
             notes.warn(place, what, remedy);
         }
@@ -114,7 +124,11 @@ impl Transport {
                 self.speaks_tls(place, notes);
                 if name.text.contains('{') {
                     let what = format!("`{}` is not the name of a host", shown(&name.text));
-                    return notes.error(&name.place, what, "write the name in the upstream's certificate");
+                    return notes.error(
+                        &name.place,
+                        what,
+                        "write the name in the upstream's certificate",
+                    );
                 }
                 self.tls.name = Some(name.text.clone());
             }
@@ -123,8 +137,11 @@ impl Transport {
             "response_header_timeout" if duration::is_zero(one) => self.head_timeout = Some(HOUR),
             "read_timeout" if duration::is_zero(one) => self.read_timeout = Some(WEEK),
             "dial_timeout" => {
-                self.connect_timeout =
-                    Some(HumanDuration(duration::of_line(one, 10 * MS..=60 * SECOND, notes)?));
+                self.connect_timeout = Some(HumanDuration(duration::of_line(
+                    one,
+                    10 * MS..=60 * SECOND,
+                    notes,
+                )?));
             }
             "response_header_timeout" => {
                 self.head_timeout = Some(duration::of_line(one, 10 * MS..=HOUR, notes)?);
@@ -132,19 +149,21 @@ impl Transport {
             "read_timeout" => self.set_read_timeout(one, notes)?,
             "write_timeout" => {
                 duration::of_line(one, Duration::ZERO..=WEEK, notes)?;
-                let what = "`write_timeout` was omitted: a route has one idle timeout for both directions";
+                let what =
+                    "`write_timeout` was omitted: a route has one idle timeout for both directions";
                 notes.warn(place, what, "remove it; `read_timeout` sets that timeout");
             }
             "keepalive" if one.arguments.first().is_some_and(|word| word.text == "off") => {
                 self.idle = Some((0, place.clone()));
             }
             "keepalive" if !duration::is_zero(one) => {
-                self.keep_alive_timeout =
-                    Some(HumanDuration(duration::of_line(one, MS..=WEEK, notes)?.min(HOUR)));
+                self.keep_alive_timeout = Some(HumanDuration(
+                    duration::of_line(one, MS..=WEEK, notes)?.min(HOUR),
+                ));
             }
             "max_conns_per_host" => {
-                self.connections_max =
-                    Some(line::number(one, "max_conns_per_host 100", notes)?).filter(|max| *max > 0);
+                self.connections_max = Some(line::number(one, "max_conns_per_host 100", notes)?)
+                    .filter(|max| *max > 0);
                 if self.connections_max.is_some() {
                     let what = "`max_conns_per_host` becomes `connections_max`, which also counts WebSockets; Caddy's limit does not";
                     notes.warn(
@@ -172,11 +191,14 @@ impl Transport {
                 );
                 notes.warn(place, what, "remove it");
             }
-            "keepalive_idle_conns" | "keepalive_idle_conns_per_host" => self.idle_connections(one, notes)?,
+            "keepalive_idle_conns" | "keepalive_idle_conns_per_host" => {
+                self.idle_connections(one, notes)?
+            }
             "compression" => {
                 let word = line::one(one, "compression off", notes)?;
                 if word.text != "off" {
-                    let what = "twinsite requests compression from upstreams only if the client does";
+                    let what =
+                        "twinsite requests compression from upstreams only if the client does";
                     return notes.error(&word.place, what, "write `compression off`, or remove it");
                 }
             }
@@ -205,10 +227,18 @@ impl Transport {
                 }
                 "2" => {}
                 "h2c"
-                    if self.speaks.as_ref().is_some_and(|(speaks, _)| *speaks == BackendProtocol::Https) =>
+                    if self
+                        .speaks
+                        .as_ref()
+                        .is_some_and(|(speaks, _)| *speaks == BackendProtocol::Https) =>
                 {
-                    let what = "`h2c` is HTTP/2 without TLS, but the upstream is configured for TLS";
-                    return notes.error(&version.place, what, "write `versions 1.1`, or remove `tls`");
+                    let what =
+                        "`h2c` is HTTP/2 without TLS, but the upstream is configured for TLS";
+                    return notes.error(
+                        &version.place,
+                        what,
+                        "write `versions 1.1`, or remove `tls`",
+                    );
                 }
                 "h2c" => self.speaks = Some((BackendProtocol::H2c, version.place.clone())),
                 _ => {
@@ -236,7 +266,11 @@ impl Transport {
         let silence = duration::of_line(one, SECOND..=WEEK, notes)?;
         if silence > HOUR {
             let what = "`read_timeout`: only a WebSocket may be idle for that long; a body may be idle for at most an hour";
-            notes.warn(&one.name.place, what, "write at most `1h` if that is enough for WebSockets");
+            notes.warn(
+                &one.name.place,
+                what,
+                "write at most `1h` if that is enough for WebSockets",
+            );
         }
         self.read_timeout = Some(silence);
         Some(())
@@ -246,7 +280,11 @@ impl Transport {
         let form = format!("{} NUMBER", one.name.text);
         let number = line::number(one, &form, notes)?;
         if number > 10_000 {
-            return notes.error(&one.name.place, format!("{number} is out of bounds"), "use 0 to 10000");
+            return notes.error(
+                &one.name.place,
+                format!("{number} is out of bounds"),
+                "use 0 to 10000",
+            );
         }
         // Caddy takes 0 for its default. The per-host limit wins, because twinsite's limit is per upstream.
         let is_off = matches!(self.idle, Some((0, _)));

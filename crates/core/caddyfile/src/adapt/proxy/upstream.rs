@@ -11,7 +11,9 @@ use crate::location::SourceLocation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use twinsite_model::spec::validate::{UPSTREAMS_MAX, host_and_port};
-use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
+use twinsite_model::spec::{
+    HumanDuration, ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec,
+};
 use twinsite_model::{SiteName, UpstreamName};
 
 /// Maximum number of ports in a range.
@@ -41,7 +43,11 @@ pub(crate) struct Address {
 pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Address>> {
     let wrong = |what: &str, notes: &mut Diagnostics| {
         let remedy = "write `host:port`, `http://host:port`, `https://host:port`, `h2c://host:port` or `host:3443-3445`";
-        notes.error(&word.place, format!("`{}`: {what}", shown(&word.text)), remedy)
+        notes.error(
+            &word.place,
+            format!("`{}`: {what}", shown(&word.text)),
+            remedy,
+        )
     };
     let (speaks, rest) = match word.text.split_once("://") {
         None => (None, word.text.as_str()),
@@ -51,17 +57,41 @@ pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
         Some(_) => return wrong("the scheme is not supported", notes),
     };
     if rest.contains('{') {
-        return wrong("an upstream needs a fixed address, not a placeholder", notes);
+        return wrong(
+            "an upstream needs a fixed address, not a placeholder",
+            notes,
+        );
     }
     if let Some((network @ ("unix" | "unix+h2c"), path)) = rest.split_once('/') {
-        let path = line::absolute_path(&Word { text: path.to_owned(), ..word.clone() }, notes)?;
-        let speaks = if network == "unix" { speaks } else { Some(BackendProtocol::H2c) };
-        return Some(vec![Address { speaks, host: path.display().to_string(), port: None }]);
+        let path = line::absolute_path(
+            &Word {
+                text: path.to_owned(),
+                ..word.clone()
+            },
+            notes,
+        )?;
+        let speaks = if network == "unix" {
+            speaks
+        } else {
+            Some(BackendProtocol::H2c)
+        };
+        return Some(vec![Address {
+            speaks,
+            host: path.display().to_string(),
+            port: None,
+        }]);
     }
     if rest.contains('/') {
-        return wrong("only TCP and Unix sockets are supported, and no path", notes);
+        return wrong(
+            "only TCP and Unix sockets are supported, and no path",
+            notes,
+        );
     }
-    let usual = if speaks == Some(BackendProtocol::Https) { "443" } else { "80" };
+    let usual = if speaks == Some(BackendProtocol::Https) {
+        "443"
+    } else {
+        "80"
+    };
     // The last colon, unless it is one within an IPv6 address.
     let (host, ports) = match rest.rsplit_once(':') {
         Some((host, ports)) if !ports.ends_with(']') => (host, ports),
@@ -80,7 +110,15 @@ pub(crate) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
             return wrong(problem, notes);
         }
     }
-    Some((first..=last).map(|port| Address { speaks, host: host.to_owned(), port: Some(port) }).collect())
+    Some(
+        (first..=last)
+            .map(|port| Address {
+                speaks,
+                host: host.to_owned(),
+                port: Some(port),
+            })
+            .collect(),
+    )
 }
 
 /// Parses `dynamic a [NAME [PORT]] { ... }`, and returns its `NAME:PORT`.
@@ -102,11 +140,19 @@ pub(crate) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<
         match one.name.text.as_str() {
             "name" => name = Some(line::one(one, "name HOST", notes)?),
             "port" => port = Some(line::one(one, "port PORT", notes)?),
-            option @ ("refresh" | "resolvers" | "dial_timeout" | "dial_fallback_delay" | "versions") => {
+            option @ ("refresh"
+            | "resolvers"
+            | "dial_timeout"
+            | "dial_fallback_delay"
+            | "versions") => {
                 let what = format!(
                     "`{option}` has no meaning here: a node asks its host's resolver every few seconds"
                 );
-                notes.warn(&one.name.place, what, "remove it, and check that the nodes can resolve the name");
+                notes.warn(
+                    &one.name.place,
+                    what,
+                    "remove it, and check that the nodes can resolve the name",
+                );
             }
             _ => {
                 return line::unknown(
@@ -119,7 +165,10 @@ pub(crate) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<
         }
     }
     let name = name.or_else(|| line::usage_error(directive, FORM, notes))?;
-    Some(Word { text: format!("{}:{}", name.text, port.map_or("80", |port| &port.text)), ..name.clone() })
+    Some(Word {
+        text: format!("{}:{}", name.text, port.map_or("80", |port| &port.text)),
+        ..name.clone()
+    })
 }
 
 /// A backend and its settings.
@@ -144,11 +193,19 @@ pub(crate) struct Backend {
 
 impl Backend {
     fn address(&self) -> String {
-        self.port.map_or_else(|| format!("unix:{}", self.host), |port| format!("{}:{port}", self.host))
+        self.port.map_or_else(
+            || format!("unix:{}", self.host),
+            |port| format!("{}:{port}", self.host),
+        )
     }
 
     /// Adds the connection settings of one `reverse_proxy`. The lowest limits apply to all routes.
-    fn merge_limits(&mut self, transport: &Transport, at: &SourceLocation, notes: &mut Diagnostics) {
+    fn merge_limits(
+        &mut self,
+        transport: &Transport,
+        at: &SourceLocation,
+        notes: &mut Diagnostics,
+    ) {
         if self.proxy_protocol != transport.proxy_protocol {
             let what = "another route to this upstream has another `proxy_protocol`";
             notes.error::<()>(at, what, "write the same value for all routes");
@@ -157,9 +214,16 @@ impl Backend {
             let what = "all routes to this upstream share the lowest `max_conns_per_host`";
             notes.warn(at, what, "check `connections_max` of the [[upstream]]");
         }
-        self.connections_max = self.connections_max.into_iter().chain(transport.connections_max).min();
-        self.keep_alive_timeout =
-            self.keep_alive_timeout.into_iter().chain(transport.keep_alive_timeout).min();
+        self.connections_max = self
+            .connections_max
+            .into_iter()
+            .chain(transport.connections_max)
+            .min();
+        self.keep_alive_timeout = self
+            .keep_alive_timeout
+            .into_iter()
+            .chain(transport.keep_alive_timeout)
+            .min();
     }
 
     /// Returns the protocol that all its routes agree on, or else HTTP/1.1.
@@ -191,7 +255,9 @@ impl Pool {
 
     /// Whether the backend at this index uses TLS.
     pub(crate) fn has_tls(&self, index: usize) -> bool {
-        self.list.get(index).is_some_and(|backend| backend.tls.is_some())
+        self.list
+            .get(index)
+            .is_some_and(|backend| backend.tls.is_some())
     }
 
     /// Merges the settings of one `reverse_proxy` into a backend, and returns the backend's index.
@@ -275,8 +341,16 @@ impl Pool {
     }
 
     /// Sets the weight of a backend. All routes must give it the same weight.
-    pub(crate) fn weigh(&mut self, index: usize, weight: u32, at: &SourceLocation, notes: &mut Diagnostics) {
-        let Some(backend) = self.list.get_mut(index) else { return };
+    pub(crate) fn weigh(
+        &mut self,
+        index: usize,
+        weight: u32,
+        at: &SourceLocation,
+        notes: &mut Diagnostics,
+    ) {
+        let Some(backend) = self.list.get_mut(index) else {
+            return;
+        };
         if backend.weight.is_some_and(|other| other != weight) {
             let what = format!(
                 "`{}` has a different weight elsewhere, but an upstream has only one",
@@ -297,7 +371,11 @@ pub(crate) struct Upstream {
 }
 
 /// Converts every backend into a named upstream.
-pub(crate) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Vec<Upstream> {
+pub(crate) fn named(
+    pool: &Pool,
+    adapt_options: &AdaptOptions,
+    notes: &mut Diagnostics,
+) -> Vec<Upstream> {
     let mut names = Names::default();
     let mut upstreams = Vec::new();
     let mut warned_ports = BTreeSet::new();
@@ -307,8 +385,14 @@ pub(crate) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagn
             .indices
             .range(key(None, false)..=key(Some(u16::MAX), true))
             .all(|(other, _)| other.1 == backend.port);
-        let has_twin = pool.indices.contains_key(&key(backend.port, !backend.needs_http2));
-        let mut like = if is_alone { backend.host.clone() } else { backend.address() };
+        let has_twin = pool
+            .indices
+            .contains_key(&key(backend.port, !backend.needs_http2));
+        let mut like = if is_alone {
+            backend.host.clone()
+        } else {
+            backend.address()
+        };
         if has_twin && backend.needs_http2 {
             like += "-h2c";
         }
@@ -316,7 +400,9 @@ pub(crate) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagn
             UpstreamProtocol::H2c if has_twin && !backend.needs_http2 => UpstreamProtocol::Http,
             protocol => protocol,
         };
-        let Ok(name) = UpstreamName::new(names.free(&like, "upstream")) else { continue };
+        let Ok(name) = UpstreamName::new(names.free(&like, "upstream")) else {
+            continue;
+        };
         warn(backend, protocol, &mut warned_ports, notes);
         let spec = site(backend, adapt_options, notes).map(|site| UpstreamSpec {
             protocol,
@@ -328,27 +414,47 @@ pub(crate) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagn
             weight: backend.weight.unwrap_or(1),
             ..UpstreamSpec::new(name.clone(), site, backend.address())
         });
-        upstreams.push(Upstream { name, spec, probe: backend.probe.clone() });
+        upstreams.push(Upstream {
+            name,
+            spec,
+            probe: backend.probe.clone(),
+        });
     }
     upstreams
 }
 
 /// Determines the site of a backend.
-fn site(backend: &Backend, adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Option<SiteName> {
+fn site(
+    backend: &Backend,
+    adapt_options: &AdaptOptions,
+    notes: &mut Diagnostics,
+) -> Option<SiteName> {
     let address = backend.address();
     let begins = |site: &&SiteName| {
         let after = backend.host.strip_prefix(site.as_str());
         // `gra-1`, `gra1` and `gra.example.org`, but not `grafana`.
         after.is_some_and(|after| !after.starts_with(|c: char| c.is_ascii_alphabetic()))
     };
-    let like = adapt_options.known_sites.iter().filter(begins).max_by_key(|site| site.as_str().len());
-    let site = adapt_options.upstream_sites.get(&address).or(like).or(adapt_options.site.as_ref());
+    let like = adapt_options
+        .known_sites
+        .iter()
+        .filter(begins)
+        .max_by_key(|site| site.as_str().len());
+    let site = adapt_options
+        .upstream_sites
+        .get(&address)
+        .or(like)
+        .or(adapt_options.site.as_ref());
     if site.is_none() {
         let remedy = format!(
             "use `--upstream-site {address}=SITE`, or `--site SITE` for all upstreams, or begin its host \
              name with a site name from the `--cluster` file, as in `gra-1`"
         );
-        return notes.error(&backend.place, format!("the site of `{address}` is unknown"), remedy);
+        return notes.error(
+            &backend.place,
+            format!("the site of `{address}` is unknown"),
+            remedy,
+        );
     }
     site.cloned()
 }
@@ -359,7 +465,11 @@ fn warn(
     warned_ports: &mut BTreeSet<u16>,
     notes: &mut Diagnostics,
 ) {
-    for (_, place) in backend.speaks.iter().filter(|(speaks, _)| *speaks == BackendProtocol::H2c) {
+    for (_, place) in backend
+        .speaks
+        .iter()
+        .filter(|(speaks, _)| *speaks == BackendProtocol::H2c)
+    {
         let what = "with `h2c` Caddy uses only HTTP/2 and no HTTP/1.1, which WebSockets and Node's servers \
                     need; twinsite always uses HTTP/1.1 for WebSockets";
         let remedy = if protocol == UpstreamProtocol::H2c {
@@ -371,8 +481,13 @@ fn warn(
     }
     let is_clear = protocol != UpstreamProtocol::Https;
     let Some(port) = backend.port else {
-        let remedy = "run the service on every serving host, and let the user `twinsite` open its socket";
-        return notes.warn(&backend.place, "each node opens this socket on its own host", remedy);
+        let remedy =
+            "run the service on every serving host, and let the user `twinsite` open its socket";
+        return notes.warn(
+            &backend.place,
+            "each node opens this socket on its own host",
+            remedy,
+        );
     };
     if is_clear && PORTS_OF_TLS.contains(&port) && warned_ports.insert(port) {
         let what = format!("port {port} is configured as cleartext, but usually serves TLS");
@@ -384,8 +499,19 @@ fn warn(
         notes.warn(&backend.place, what, remedy);
     }
     let inner = backend.host.trim_start_matches('[').trim_end_matches(']');
-    if backend.host == "localhost" || inner.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
-        let what = format!("`{}` refers to a different machine on each node", backend.address());
-        notes.warn(&backend.place, what, "write the address at which all nodes reach the upstream");
+    if backend.host == "localhost"
+        || inner
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback())
+    {
+        let what = format!(
+            "`{}` refers to a different machine on each node",
+            backend.address()
+        );
+        notes.warn(
+            &backend.place,
+            what,
+            "write the address at which all nodes reach the upstream",
+        );
     }
 }

@@ -13,14 +13,32 @@ fn only(directives: &str) -> String {
 
 #[test]
 fn redirects_and_responses() {
-    assert_eq!(only("redir https://{host}{uri} permanent"), "redirect: /* -> 301 https://{host}{uri}");
+    assert_eq!(
+        only("redir https://{host}{uri} permanent"),
+        "redirect: /* -> 301 https://{host}{uri}"
+    );
     assert_eq!(only("redir * /b"), "redirect: /* -> 302 /b");
-    assert_eq!(only("redir https://b.org{http.request.uri} 308"), "redirect: /* -> 308 https://b.org{uri}");
-    assert_eq!(only("respond <<END\na\nb\nEND"), "answer: /* -> 200 \"a\\nb\"");
+    assert_eq!(
+        only("redir https://b.org{http.request.uri} 308"),
+        "redirect: /* -> 308 https://b.org{uri}"
+    );
+    assert_eq!(
+        only("respond <<END\na\nb\nEND"),
+        "answer: /* -> 200 \"a\\nb\""
+    );
     assert_eq!(only("respond 204"), "answer: /* -> 204 \"\"");
-    assert_eq!(only("respond \"gone away\" 410"), "answer: /* -> 410 \"gone away\"");
-    assert_eq!(only("respond 503 {\nbody later\n}"), "answer: /* -> 503 \"later\"");
-    assert_eq!(only(r#"respond `{"a": "{host}"}`"#), r#"answer: /* -> 200 "{{\"a\": \"{host}\"}}""#);
+    assert_eq!(
+        only("respond \"gone away\" 410"),
+        "answer: /* -> 410 \"gone away\""
+    );
+    assert_eq!(
+        only("respond 503 {\nbody later\n}"),
+        "answer: /* -> 503 \"later\""
+    );
+    assert_eq!(
+        only(r#"respond `{"a": "{host}"}`"#),
+        r#"answer: /* -> 200 "{{\"a\": \"{host}\"}}""#
+    );
     assert_eq!(only(r"respond \{host\}"), "answer: /* -> 200 \"{{host}}\"");
 }
 
@@ -50,7 +68,10 @@ fn headers_are_removed_set_and_added() {
         only("header X-A outer\nroute {\nheader X-A inner\nrespond x\n}"),
         "answer: /* -> 200 \"x\" <x-a=inner"
     );
-    assert_eq!(only("header X-A a\nheader +X-A b\nrespond x"), "answer: /* -> 200 \"x\" <x-a=a <+x-a=b");
+    assert_eq!(
+        only("header X-A a\nheader +X-A b\nrespond x"),
+        "answer: /* -> 200 \"x\" <x-a=a <+x-a=b"
+    );
     assert_eq!(
         only(
             "request_header X-A a\nrequest_header -X-B\nreverse_proxy a:1 {\nheader_up X-A b\nheader_down -X-C\n}"
@@ -63,8 +84,14 @@ fn headers_are_removed_set_and_added() {
 fn headers_that_twinsite_already_sets_are_dropped() {
     let up = "header_up X-Forwarded-Proto {scheme}\nheader_up X-Forwarded-Host {hostport}\n\
               header_up X-Forwarded-Port {port}\nheader_up X-Real-IP {client_ip}\nheader_up Host {http.request.hostport}";
-    assert_eq!(only(&format!("reverse_proxy a:1 {{\n{up}\n}}")), "rest: /* -> a RoundRobin");
-    assert_eq!(only("reverse_proxy a:1 {\nheader_up Host b.org\n}"), "rest: /* -> a RoundRobin >host=b.org");
+    assert_eq!(
+        only(&format!("reverse_proxy a:1 {{\n{up}\n}}")),
+        "rest: /* -> a RoundRobin"
+    );
+    assert_eq!(
+        only("reverse_proxy a:1 {\nheader_up Host b.org\n}"),
+        "rest: /* -> a RoundRobin >host=b.org"
+    );
     assert_eq!(
         only("request_header X-Real-IP x\nreverse_proxy a:1 {\nheader_up X-Real-IP {client_ip}\n}"),
         "rest: /* -> a RoundRobin"
@@ -74,11 +101,19 @@ fn headers_that_twinsite_already_sets_are_dropped() {
 #[test]
 fn encodings() {
     let ways = |directives: &str| {
-        adapted(&site(&format!("{directives}\nreverse_proxy a:1"))).routes[0].compress.clone()
+        adapted(&site(&format!("{directives}\nreverse_proxy a:1"))).routes[0]
+            .compress
+            .clone()
     };
-    assert_eq!(ways("encode gzip zstd"), [Compression::Gzip, Compression::Zstd]);
+    assert_eq!(
+        ways("encode gzip zstd"),
+        [Compression::Gzip, Compression::Zstd]
+    );
     assert_eq!(ways("encode"), [Compression::Zstd, Compression::Gzip]);
-    assert_eq!(ways("encode {\nminimum_length 512\ngzip\n}"), [Compression::Gzip]);
+    assert_eq!(
+        ways("encode {\nminimum_length 512\ngzip\n}"),
+        [Compression::Gzip]
+    );
     assert_eq!(ways(""), []);
 }
 
@@ -88,8 +123,9 @@ fn upstreams_have_names_protocols_and_weights() {
         "reverse_proxy https://a b:81 b:82 [::1]:3000-3001 {\nlb_policy weighted_round_robin 1 2 3 1 1\nheader_up X-A b\n}",
     );
     let upstreams = adapted(&text).upstreams;
-    let summaries =
-        upstreams.iter().map(|it| format!("{} {} {:?} {}", it.name, it.address, it.protocol, it.weight));
+    let summaries = upstreams
+        .iter()
+        .map(|it| format!("{} {} {:?} {}", it.name, it.address, it.protocol, it.weight));
     assert_eq!(
         summaries.collect::<Vec<_>>(),
         [
@@ -101,7 +137,11 @@ fn upstreams_have_names_protocols_and_weights() {
         ]
     );
     let text = site("reverse_proxy {\nto a\nto b:1\n}\nreverse_proxy /x a:80");
-    let addresses: Vec<_> = adapted(&text).upstreams.into_iter().map(|it| it.address).collect();
+    let addresses: Vec<_> = adapted(&text)
+        .upstreams
+        .into_iter()
+        .map(|it| it.address)
+        .collect();
     assert_eq!(addresses, ["a:80", "b:1"]);
 }
 
@@ -115,11 +155,21 @@ fn transports() {
     let adapted = adapted(&text);
     let (upstream, route) = (&adapted.upstreams[0], &adapted.routes[0]);
     assert_eq!(upstream.protocol, UpstreamProtocol::Https);
-    assert_eq!((upstream.tls.verify, upstream.tls.name.as_deref()), (false, Some("b.org")));
+    assert_eq!(
+        (upstream.tls.verify, upstream.tls.name.as_deref()),
+        (false, Some("b.org"))
+    );
     assert_eq!(upstream.tls.ca_file.as_deref(), Some("/ca.pem".as_ref()));
-    let timeouts =
-        [route.connect_timeout, route.response_timeout, route.body_idle_timeout, route.tunnel_idle_timeout];
-    assert_eq!(timeouts.map(|it| it.to_string()), ["2s", "3s", "10m", "10m"]);
+    let timeouts = [
+        route.connect_timeout,
+        route.response_timeout,
+        route.body_idle_timeout,
+        route.tunnel_idle_timeout,
+    ];
+    assert_eq!(
+        timeouts.map(|it| it.to_string()),
+        ["2s", "3s", "10m", "10m"]
+    );
     assert_eq!(adapted.idle_per_upstream_max, Some(10));
 }
 
@@ -130,10 +180,20 @@ fn health() {
          health_fails 4\nmax_fails 5\nfail_duration 30s\n}",
     );
     let health = adapted(&text).health.unwrap();
-    assert_eq!((health.path.as_str(), health.rise, health.fall, health.eject_after), ("/well", 3, 4, 5));
+    assert_eq!(
+        (
+            health.path.as_str(),
+            health.rise,
+            health.fall,
+            health.eject_after
+        ),
+        ("/well", 3, 4, 5)
+    );
     let durations = [health.interval, health.timeout, health.eject_for].map(|it| it.to_string());
     assert_eq!(durations, ["2s", "1s", "30s"]);
-    let only = adapted(&site("reverse_proxy a:1 {\nfail_duration 30s\n}")).health.unwrap();
+    let only = adapted(&site("reverse_proxy a:1 {\nfail_duration 30s\n}"))
+        .health
+        .unwrap();
     assert_eq!((only.eject_after, only.path.as_str()), (1, "/health"));
     assert_eq!(adapted(&site("reverse_proxy a:1")).health, None);
 }
@@ -143,10 +203,12 @@ fn matchers() {
     let one = "@x {\npath /a/*\nmethod get\nheader X-A *b*\nquery c=d\nprotocol http\n}\nhandle @x {\nreverse_proxy a:1\n}\nrespond 404";
     assert_eq!(
         routes(&site(one)),
-        ["a: http://a.org/a/* GET x-a=*b* c=d -> a RoundRobin", "answer: http://a.org/* -> 404 \"\""]
+        [
+            "a: http://a.org/a/* GET x-a=*b* c=d -> a RoundRobin",
+            "answer: http://a.org/* -> 404 \"\""
+        ]
     );
-    let alternatives =
-        "@x header X-A b\n@y {\nheader X-A c\nheader X-A d\n}\nrespond @x 1\nrespond @y 2\nrespond 404";
+    let alternatives = "@x header X-A b\n@y {\nheader X-A c\nheader X-A d\n}\nrespond @x 1\nrespond @y 2\nrespond 404";
     assert_eq!(routes(&site(alternatives)).len(), 4);
 }
 
@@ -155,11 +217,21 @@ fn certificates_and_trusted_proxies() {
     let text = "{\nservers {\ntrusted_proxies static 10.9.1.7/24 192.0.2.1 private_ranges\ntrusted_proxies_strict\n}\n}\n\
                 a.org, www.a.org {\ntls /c.pem /k.pem\nrespond x\n}\nb.org {\ntls /c.pem /k.pem\nrespond x\n}";
     let adapted = adapted(text);
-    let certificates: Vec<_> =
-        adapted.certificates.iter().map(|it| format!("{} {}", it.name, it.chain.display())).collect();
+    let certificates: Vec<_> = adapted
+        .certificates
+        .iter()
+        .map(|it| format!("{} {}", it.name, it.chain.display()))
+        .collect();
     assert_eq!(certificates, ["a-org /c.pem"]);
-    let trusted: Vec<_> = adapted.trusted_proxies.iter().map(ToString::to_string).collect();
-    assert_eq!(trusted[..3], ["10.9.1.0/24", "192.0.2.1/32", "192.168.0.0/16"]);
+    let trusted: Vec<_> = adapted
+        .trusted_proxies
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    assert_eq!(
+        trusted[..3],
+        ["10.9.1.0/24", "192.0.2.1/32", "192.168.0.0/16"]
+    );
 }
 
 #[test]
@@ -183,9 +255,7 @@ fn options_assign_upstreams_to_sites() {
     assert_eq!(sites, ["gra", "par", "gra-2", "sbg", "sbg"]);
     let errors = adapt(&super::document(&text), &AdaptOptions::default()).unwrap_err();
     assert_eq!(errors.len(), 5);
-    assert!(
-        errors[0].to_string().starts_with(
-            "Caddyfile:2:15: the site of `gra-1:1` is unknown; use `--upstream-site gra-1:1=SITE`"
-        )
-    );
+    assert!(errors[0].to_string().starts_with(
+        "Caddyfile:2:15: the site of `gra-1:1` is unknown; use `--upstream-site gra-1:1=SITE`"
+    ));
 }

@@ -48,21 +48,43 @@ fn the_meeting_service_at_two_sites() {
 #[test]
 fn both_fit_into_the_example_of_a_cluster() {
     for text in [MEETING, MEETING_HA] {
-        let mut cluster = from_toml(include_str!("../../../../../../deploy/example/cluster.toml")).unwrap();
+        let mut cluster = from_toml(include_str!(
+            "../../../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
         let before = cluster.clone();
-        adapt(&document(text), &AdaptOptions { site: Some("gra".parse().unwrap()), ..two_sites() })
-            .unwrap()
-            .put_into(&mut cluster);
+        adapt(
+            &document(text),
+            &AdaptOptions {
+                site: Some("gra".parse().unwrap()),
+                ..two_sites()
+            },
+        )
+        .unwrap()
+        .put_into(&mut cluster);
         assert_eq!(validate::check(&cluster), []);
-        assert_eq!((&cluster.nodes, &cluster.sessions), (&before.nodes, &before.sessions));
+        assert_eq!(
+            (&cluster.nodes, &cluster.sessions),
+            (&before.nodes, &before.sessions)
+        );
         assert_ne!(cluster.routes, before.routes);
     }
 }
 
 #[test]
 fn a_file_without_health_settings_keeps_the_existing_ones() {
-    let mut cluster = from_toml(include_str!("../../../../../../deploy/example/cluster.toml")).unwrap();
+    let mut cluster = from_toml(include_str!(
+        "../../../../../../deploy/example/cluster.toml"
+    ))
+    .unwrap();
     cluster.health.rise = 7;
     super::adapted(":80 {\n reverse_proxy a:1\n}").put_into(&mut cluster);
-    assert_eq!((cluster.health.rise, cluster.upstreams.len(), cluster.routes.len()), (7, 1, 1));
+    assert_eq!(
+        (
+            cluster.health.rise,
+            cluster.upstreams.len(),
+            cluster.routes.len()
+        ),
+        (7, 1, 1)
+    );
 }

@@ -9,8 +9,12 @@ use std::sync::LazyLock;
 use twinsite_fuzz::{config, corpus, mutated};
 use twinsite_model::spec::{ClusterSpec, from_toml, validate};
 
-static CLUSTER: LazyLock<ClusterSpec> =
-    LazyLock::new(|| from_toml(include_str!("../../../../../../deploy/example/cluster.toml")).unwrap());
+static CLUSTER: LazyLock<ClusterSpec> = LazyLock::new(|| {
+    from_toml(include_str!(
+        "../../../../../../deploy/example/cluster.toml"
+    ))
+    .unwrap()
+});
 
 /// Lines that are valid in some context.
 const LINES: &[&str] = &[

@@ -6,20 +6,33 @@ use twinsite_model::spec::{ErrorPageSpec, ProxyProtocol, UpstreamProtocol};
 #[test]
 fn each_route_keeps_its_protocol() {
     let adapted = adapted(&site("reverse_proxy /grpc/* h2c://a:1\nreverse_proxy a:1"));
-    let protocols = adapted
-        .routes
-        .iter()
-        .map(|route| adapted.upstreams.iter().find(|it| it.name == route.upstreams[0]).unwrap().protocol);
-    assert_eq!(protocols.collect::<Vec<_>>(), [UpstreamProtocol::H2c, UpstreamProtocol::Http]);
+    let protocols = adapted.routes.iter().map(|route| {
+        adapted
+            .upstreams
+            .iter()
+            .find(|it| it.name == route.upstreams[0])
+            .unwrap()
+            .protocol
+    });
+    assert_eq!(
+        protocols.collect::<Vec<_>>(),
+        [UpstreamProtocol::H2c, UpstreamProtocol::Http]
+    );
 }
 
 #[test]
 fn connection_settings_belong_to_the_upstream() {
     let text = "reverse_proxy unix//run/a.sock {\ntransport http {\nkeepalive 1s\nmax_conns_per_host 5\nproxy_protocol v2\nread_buffer 8KB\n}\n}";
     let upstream = adapted(&site(text)).upstreams.remove(0);
-    assert_eq!((&*upstream.address, upstream.connections_max), ("unix:/run/a.sock", Some(5)));
     assert_eq!(
-        (upstream.keep_alive_timeout.unwrap().0.as_secs(), upstream.proxy_protocol),
+        (&*upstream.address, upstream.connections_max),
+        ("unix:/run/a.sock", Some(5))
+    );
+    assert_eq!(
+        (
+            upstream.keep_alive_timeout.unwrap().0.as_secs(),
+            upstream.proxy_protocol
+        ),
         (1, Some(ProxyProtocol::V2))
     );
 }
@@ -29,12 +42,17 @@ fn harmless_listener_options_are_warnings() {
     let adapted = adapted(
         "{\nservers :443 {\nprotocols h1 h2 h2c\nmax_header_size 128KB\nclient_ip_headers X-Forwarded-For X-Real-IP\ntimeouts {\n}\n}\n}",
     );
-    assert_eq!((adapted.head_bytes_max, adapted.traps.len()), (Some(128_000), 3));
+    assert_eq!(
+        (adapted.head_bytes_max, adapted.traps.len()),
+        (Some(128_000), 3)
+    );
 }
 
 #[test]
 fn upstreams_are_counted_while_they_are_read() {
-    let ranges: Vec<_> = (0..100).map(|host| format!("to h{host}:1000-1999")).collect();
+    let ranges: Vec<_> = (0..100)
+        .map(|host| format!("to h{host}:1000-1999"))
+        .collect();
     assert_error(
         &site(&format!("reverse_proxy {{\n{}\n}}", ranges.join("\n"))),
         "13:4",
@@ -44,13 +62,29 @@ fn upstreams_are_counted_while_they_are_read() {
 
 #[test]
 fn a_password_protects_only_its_paths() {
-    let auth =
-        |path: &str, user: &str| format!("basic_auth {path} {{\n{user} $2a$04${}\n}}\n", "a".repeat(53));
-    let routes =
-        adapted(&site(&(auth("/board/*", "anna") + "reverse_proxy /live/* a:1\nreverse_proxy b:1"))).routes;
-    let protected: Vec<_> = routes.iter().map(|route| (&*route.path, route.basic_auth.is_some())).collect();
-    assert_eq!(protected, [("/board/*", true), ("/live/*", false), ("/*", false)]);
-    assert_error(&site(&(auth("/a", "anna") + &auth("*", "ben"))), "5:1", "other users");
+    let auth = |path: &str, user: &str| {
+        format!(
+            "basic_auth {path} {{\n{user} $2a$04${}\n}}\n",
+            "a".repeat(53)
+        )
+    };
+    let routes = adapted(&site(
+        &(auth("/board/*", "anna") + "reverse_proxy /live/* a:1\nreverse_proxy b:1"),
+    ))
+    .routes;
+    let protected: Vec<_> = routes
+        .iter()
+        .map(|route| (&*route.path, route.basic_auth.is_some()))
+        .collect();
+    assert_eq!(
+        protected,
+        [("/board/*", true), ("/live/*", false), ("/*", false)]
+    );
+    assert_error(
+        &site(&(auth("/a", "anna") + &auth("*", "ben"))),
+        "5:1",
+        "other users",
+    );
 }
 
 #[test]
@@ -67,6 +101,14 @@ fn error_pages_are_chosen_by_status() {
         adapted(&site(text)).routes[0].error_pages,
         wanted.map(|page| toml::from_str::<ErrorPageSpec>(page).unwrap())
     );
-    assert_error(&site("handle_errors {\nreverse_proxy a:1\n}"), "3:1", "not supported in `handle_errors`");
-    assert_error(&site("handle_errors {\nrespond /a b\n}"), "3:9", "matcher `/a`");
+    assert_error(
+        &site("handle_errors {\nreverse_proxy a:1\n}"),
+        "3:1",
+        "not supported in `handle_errors`",
+    );
+    assert_error(
+        &site("handle_errors {\nrespond /a b\n}"),
+        "3:9",
+        "matcher `/a`",
+    );
 }

@@ -3,7 +3,10 @@
 use super::{routes, site};
 
 fn answers(directives: &str) -> Vec<String> {
-    routes(&site(directives)).iter().map(|line| line.replace("http://a.org", "")).collect()
+    routes(&site(directives))
+        .iter()
+        .map(|line| line.replace("http://a.org", ""))
+        .collect()
 }
 
 #[test]
@@ -19,7 +22,13 @@ fn handles_are_sorted_by_their_paths_and_exclude_each_other() {
         ]
     );
     let named = "@post method POST\nhandle {\nrespond rest\n}\nhandle @post {\nrespond post\n}";
-    assert_eq!(answers(named), ["post: /* POST -> 200 \"post\"", "answer: /* -> 200 \"rest\""]);
+    assert_eq!(
+        answers(named),
+        [
+            "post: /* POST -> 200 \"post\"",
+            "answer: /* -> 200 \"rest\""
+        ]
+    );
 }
 
 #[test]
@@ -40,7 +49,10 @@ fn a_path_without_star_comes_before_the_same_with_one() {
 fn directives_run_in_caddy_order_not_file_order() {
     assert_eq!(
         answers("respond hello\nheader X-A 1\nredir /old https://b.org/"),
-        ["old: /old -> 302 https://b.org/ <x-a=1", "answer: /* -> 200 \"hello\" <x-a=1"]
+        [
+            "old: /old -> 302 https://b.org/ <x-a=1",
+            "answer: /* -> 200 \"hello\" <x-a=1"
+        ]
     );
     // In a `route` block the written order applies, and directives after a handler are unreachable.
     assert_eq!(
@@ -52,7 +64,13 @@ fn directives_run_in_caddy_order_not_file_order() {
 #[test]
 fn a_handle_without_a_handler_skips_its_siblings() {
     let both = "handle /a/* {\nheader X-A 1\n}\nhandle {\nheader X-B 1\n}\nrespond hello";
-    assert_eq!(answers(both), ["a: /a/* -> 200 \"hello\" <x-a=1", "answer: /* -> 200 \"hello\" <x-b=1"]);
+    assert_eq!(
+        answers(both),
+        [
+            "a: /a/* -> 200 \"hello\" <x-a=1",
+            "answer: /* -> 200 \"hello\" <x-b=1"
+        ]
+    );
 }
 
 #[test]
@@ -60,7 +78,11 @@ fn a_conditional_edit_gets_its_own_routes() {
     let two = "header /a/* X-A 1\nhandle /a/b/* {\nrespond ab\n}\nhandle {\nrespond rest\n}";
     assert_eq!(
         answers(two),
-        ["a-b: /a/b/* -> 200 \"ab\" <x-a=1", "a: /a/* -> 200 \"rest\" <x-a=1", "answer: /* -> 200 \"rest\""]
+        [
+            "a-b: /a/b/* -> 200 \"ab\" <x-a=1",
+            "a: /a/* -> 200 \"rest\" <x-a=1",
+            "answer: /* -> 200 \"rest\""
+        ]
     );
 }
 
@@ -94,7 +116,8 @@ fn exact_hosts_come_before_those_with_a_star_and_any() {
 
 #[test]
 fn https_hosts_without_an_http_site_are_redirected() {
-    let text = "a.org, b.org {\nrespond s\n}\nhttp://b.org {\nrespond c\n}\n:80 {\nrespond any\n}\n";
+    let text =
+        "a.org, b.org {\nrespond s\n}\nhttp://b.org {\nrespond c\n}\n:80 {\nrespond any\n}\n";
     assert_eq!(
         routes(text),
         [
@@ -105,18 +128,37 @@ fn https_hosts_without_an_http_site_are_redirected() {
         ]
     );
     for off in ["off", "disable_redirects"] {
-        assert_eq!(routes(&format!("{{\nauto_https {off}\n}}\na.org {{\nrespond s\n}}")).len(), 1);
+        assert_eq!(
+            routes(&format!(
+                "{{\nauto_https {off}\n}}\na.org {{\nrespond s\n}}"
+            ))
+            .len(),
+            1
+        );
     }
-    assert_eq!(routes("https://a.org:443, a.org:80, :443 {\nrespond s\n}").len(), 3);
-    assert_eq!(routes("{\nauto_https disable_certs\n}\na.org {\nrespond s\n}").len(), 2);
+    assert_eq!(
+        routes("https://a.org:443, a.org:80, :443 {\nrespond s\n}").len(),
+        3
+    );
+    assert_eq!(
+        routes("{\nauto_https disable_certs\n}\na.org {\nrespond s\n}").len(),
+        2
+    );
 }
 
 #[test]
 fn a_host_matcher_is_within_the_hosts_of_its_site() {
-    let text = "http://*.a.org {\n@x host x.a.org y.b.org\nhandle @x {\nrespond x\n}\nrespond rest\n}";
+    let text =
+        "http://*.a.org {\n@x host x.a.org y.b.org\nhandle @x {\nrespond x\n}\nrespond rest\n}";
     assert_eq!(
         routes(text),
-        ["x: http://x.a.org/* -> 200 \"x\"", "answer: http://*.a.org/* -> 200 \"rest\""]
+        [
+            "x: http://x.a.org/* -> 200 \"x\"",
+            "answer: http://*.a.org/* -> 200 \"rest\""
+        ]
     );
-    assert_eq!(answers("@s protocol https\nrespond @s no\nrespond yes"), ["answer: /* -> 200 \"yes\""]);
+    assert_eq!(
+        answers("@s protocol https\nrespond @s no\nrespond yes"),
+        ["answer: /* -> 200 \"yes\""]
+    );
 }

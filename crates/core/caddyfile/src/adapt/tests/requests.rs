@@ -9,7 +9,9 @@ use crate::adapt::directives::headers::{self, HeaderChanges};
 use crate::adapt::matcher::{MatcherScope, NamedMatchers};
 use crate::adapt::proxy::Backends;
 use proptest::prelude::*;
-use twinsite_model::spec::{HeaderEdits, MatchSpec, RewriteAction, RewriteSpec, RouteSpec, clean_path};
+use twinsite_model::spec::{
+    HeaderEdits, MatchSpec, RewriteAction, RewriteSpec, RouteSpec, clean_path,
+};
 
 /// The properties of a request that these tests match on.
 #[derive(Debug, Clone)]
@@ -31,16 +33,21 @@ impl Request {
     }
 
     fn fits(&self, path: &str, matches: &MatchSpec) -> bool {
-        path.strip_suffix('*').map_or(path == self.path, |begin| self.path.starts_with(begin))
+        path.strip_suffix('*')
+            .map_or(path == self.path, |begin| self.path.starts_with(begin))
             && self.meets(matches)
     }
 
     fn meets(&self, matches: &MatchSpec) -> bool {
         let mut request = self.clone();
-        matches.after_rewrite.iter().for_each(|rewrite| request.rewrite(rewrite));
+        matches
+            .after_rewrite
+            .iter()
+            .for_each(|rewrite| request.rewrite(rewrite));
         (matches.methods.is_empty() || matches.methods.iter().any(|method| method == self.method))
             && (matches.headers.is_empty() || self.has_header)
-            && (matches.paths.is_empty() || matches.paths.iter().any(|glob| glob.matches(&request.path)))
+            && (matches.paths.is_empty()
+                || matches.paths.iter().any(|glob| glob.matches(&request.path)))
             && matches.all.iter().all(|table| request.meets(table))
             && !matches.not.iter().any(|table| request.meets(table))
     }
@@ -63,7 +70,10 @@ fn run_block<'a>(
     for item in items {
         let is_for_it = match &item.to {
             MatcherScope::All => true,
-            MatcherScope::Some(matcher) => matcher.alternatives.iter().any(|wanted| request.is_like(wanted)),
+            MatcherScope::Some(matcher) => matcher
+                .alternatives
+                .iter()
+                .any(|wanted| request.is_like(wanted)),
         };
         if !is_for_it || (item.is_exclusive() && applied.contains(&item.name)) {
             continue;
@@ -100,13 +110,18 @@ fn by_directives(items: &[Item<'_>], request: &Request) -> Outcome {
         }
         Some(Handler::Proxy(_) | Handler::Files(_)) => request.path,
     };
-    let edits =
-        headers::combine(headers::in_response_order(changes.into_iter()), &mut Diagnostics::default());
+    let edits = headers::combine(
+        headers::in_response_order(changes.into_iter()),
+        &mut Diagnostics::default(),
+    );
     (what, edits.unwrap())
 }
 
 fn by_routes(routes: &[RouteSpec], request: &Request) -> Outcome {
-    let route = routes.iter().find(|route| request.fits(&route.path, &route.matches)).unwrap();
+    let route = routes
+        .iter()
+        .find(|route| request.fits(&route.path, &route.matches))
+        .unwrap();
     let what = match (&route.redirect, &route.respond) {
         (Some(redirect), _) => format!("{} {}", redirect.status, redirect.to),
         (None, Some(respond)) => format!("{} {}", respond.status, respond.body),
@@ -118,7 +133,10 @@ fn by_routes(routes: &[RouteSpec], request: &Request) -> Outcome {
                     ..RewriteSpec::default()
                 });
             }
-            route.rewrite.iter().for_each(|rewrite| request.rewrite(rewrite));
+            route
+                .rewrite
+                .iter()
+                .for_each(|rewrite| request.rewrite(rewrite));
             request.path
         }
     };
@@ -126,7 +144,9 @@ fn by_routes(routes: &[RouteSpec], request: &Request) -> Outcome {
 }
 
 fn directives() -> impl Strategy<Value = String> {
-    let matchers = vec!["", "", "/a/* ", "/a/b/* ", "/b ", "@post ", "@two ", "@header ", "@not ", "@end "];
+    let matchers = vec![
+        "", "", "/a/* ", "/a/b/* ", "/b ", "@post ", "@two ", "@header ", "@not ", "@end ",
+    ];
     let matcher = || prop::sample::select(matchers.clone());
     let leaf = prop_oneof![
         (matcher(), 0..3_u8, any::<u8>())

@@ -19,13 +19,23 @@ pub(crate) struct Address {
 /// `has_tls` is true if the site has the directive `tls`.
 pub(crate) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Option<Address> {
     let wrong = |what: &str, remedy: &str, notes: &mut Diagnostics| {
-        notes.error(&word.place, format!("`{}`: {what}", shown(&word.text)), remedy)
+        notes.error(
+            &word.place,
+            format!("`{}`: {what}", shown(&word.text)),
+            remedy,
+        )
     };
     let (scheme, rest) = match word.text.split_once("://") {
         None => (None, word.text.as_str()),
         Some(("http", rest)) => (Some(Scheme::Http), rest),
         Some(("https", rest)) => (Some(Scheme::Https), rest),
-        Some(_) => return wrong("the scheme is not supported", "write `http://` or `https://`", notes),
+        Some(_) => {
+            return wrong(
+                "the scheme is not supported",
+                "write `http://` or `https://`",
+                notes,
+            );
+        }
     };
     if rest.contains('/') {
         return wrong(
@@ -47,18 +57,31 @@ pub(crate) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Optio
             return wrong("scheme and port conflict", "write one of them", notes);
         }
         (_, Some(Ok(0) | Err(_))) => {
-            return wrong("the port is not a number from 1 to 65535", "write one port, as in `:8080`", notes);
+            return wrong(
+                "the port is not a number from 1 to 65535",
+                "write one port, as in `:8080`",
+                notes,
+            );
         }
         (None, Some(Ok(port))) if is_any && !has_tls => (Scheme::Http, Some(port)),
         (scheme, Some(Ok(port))) => (scheme.unwrap_or(Scheme::Https), Some(port)),
     };
     if is_any {
-        return Some(Address { scheme, host: None, port });
+        return Some(Address {
+            scheme,
+            host: None,
+            port,
+        });
     }
     match host::read(host) {
-        Some(host) => Some(Address { scheme, host: Some(host), port }),
+        Some(host) => Some(Address {
+            scheme,
+            host: Some(host),
+            port,
+        }),
         None => {
-            let remedy = "write `example.com`, `*.example.com` for all subdomains, or `[2001:db8::1]`";
+            let remedy =
+                "write `example.com`, `*.example.com` for all subdomains, or `[2001:db8::1]`";
             wrong("this is not a host", remedy, notes)
         }
     }

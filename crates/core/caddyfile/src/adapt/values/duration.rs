@@ -30,10 +30,17 @@ pub(crate) fn of_word(
 ) -> Option<Duration> {
     let Some(duration) = parse(&word.text) else {
         let what = format!("`{}` is not a duration", shown(&word.text));
-        return notes.error(&word.place, what, "write it with a unit, as in `250ms`, `30s` or `10m`");
+        return notes.error(
+            &word.place,
+            what,
+            "write it with a unit, as in `250ms`, `30s` or `10m`",
+        );
     };
     if !allowed.contains(&duration) {
-        let (min, max) = (HumanDuration(*allowed.start()), HumanDuration(*allowed.end()));
+        let (min, max) = (
+            HumanDuration(*allowed.start()),
+            HumanDuration(*allowed.end()),
+        );
         let what = format!("`{}` is out of bounds", shown(&word.text));
         return notes.error(&word.place, what, format!("use {min} to {max}"));
     }
@@ -48,7 +55,9 @@ fn parse(text: &str) -> Option<Duration> {
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, after) = rest.split_at(digits);
-        let end = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let end = after
+            .find(|c: char| c.is_ascii_digit())
+            .unwrap_or(after.len());
         let (unit, after) = after.split_at(end);
         nanos = nanos.checked_add(of_unit(number, unit)?)?;
         rest = after;
@@ -94,7 +103,18 @@ mod tests {
         ] {
             assert_eq!(parse(text), Some(Duration::from_millis(ms)), "{text}");
         }
-        for wrong in ["", "30", "s", "1x", "1.s", ".5s", "-1s", "1s2", "1..2s", "99999999999999999999d"] {
+        for wrong in [
+            "",
+            "30",
+            "s",
+            "1x",
+            "1.s",
+            ".5s",
+            "-1s",
+            "1s2",
+            "1..2s",
+            "99999999999999999999d",
+        ] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }

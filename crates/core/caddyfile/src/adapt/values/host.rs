@@ -5,7 +5,10 @@ use twinsite_model::spec::validate::is_host_name;
 /// Parses `example.com`, `*.example.com`, `192.0.2.1` or `[2001:db8::1]`. Returns `None` for any other form.
 pub(crate) fn read(text: &str) -> Option<String> {
     let host = text.to_ascii_lowercase();
-    if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+    if let Some(inner) = host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+    {
         return inner.parse::<std::net::Ipv6Addr>().is_ok().then_some(host);
     }
     is_host_name(host.strip_prefix("*.").unwrap_or(&host)).then_some(host)
@@ -24,7 +27,9 @@ pub(crate) fn and<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
 
 /// Whether `one` matches every host that `other` matches.
 pub(crate) fn covers(one: &str, other: &str) -> bool {
-    let below = one.strip_prefix('*').is_some_and(|ending| other.ends_with(ending));
+    let below = one
+        .strip_prefix('*')
+        .is_some_and(|ending| other.ends_with(ending));
     one == other || below
 }
 

@@ -6,13 +6,23 @@ use std::path::PathBuf;
 use twinsite_model::spec::RegexPattern;
 
 /// Returns the only argument of a line without a block. `form` is the correct syntax, for the error message.
-pub(crate) fn one<'d>(line: &'d Directive, form: &str, notes: &mut Diagnostics) -> Option<&'d Word> {
-    let [argument] = some(line, form, notes)? else { return usage_error(line, form, notes) };
+pub(crate) fn one<'d>(
+    line: &'d Directive,
+    form: &str,
+    notes: &mut Diagnostics,
+) -> Option<&'d Word> {
+    let [argument] = some(line, form, notes)? else {
+        return usage_error(line, form, notes);
+    };
     Some(argument)
 }
 
 /// The arguments of a line without a block, at least one.
-pub(crate) fn some<'d>(line: &'d Directive, form: &str, notes: &mut Diagnostics) -> Option<&'d [Word]> {
+pub(crate) fn some<'d>(
+    line: &'d Directive,
+    form: &str,
+    notes: &mut Diagnostics,
+) -> Option<&'d [Word]> {
     if line.arguments.is_empty() || line.block.is_some() {
         return usage_error(line, form, notes);
     }
@@ -29,8 +39,10 @@ pub(crate) fn no_arguments(line: &Directive, notes: &mut Diagnostics) -> Option<
 
 /// Records an error that shows the correct syntax of a line.
 pub(crate) fn usage_error<T>(line: &Directive, form: &str, notes: &mut Diagnostics) -> Option<T> {
-    let what =
-        format!("`{}` has the wrong number of arguments, or an unexpected block", shown(&line.name.text));
+    let what = format!(
+        "`{}` has the wrong number of arguments, or an unexpected block",
+        shown(&line.name.text)
+    );
     notes.error(&line.name.place, what, format!("write `{form}`"))
 }
 
@@ -44,15 +56,31 @@ pub(crate) fn number(line: &Directive, form: &str, notes: &mut Diagnostics) -> O
 }
 
 /// Records an error for an unsupported word of the given kind.
-pub(crate) fn unknown<T>(kind: &str, word: &Word, remedy: &str, notes: &mut Diagnostics) -> Option<T> {
-    notes.error(&word.place, format!("the {kind} `{}` is not supported", shown(&word.text)), remedy)
+pub(crate) fn unknown<T>(
+    kind: &str,
+    word: &Word,
+    remedy: &str,
+    notes: &mut Diagnostics,
+) -> Option<T> {
+    notes.error(
+        &word.place,
+        format!("the {kind} `{}` is not supported", shown(&word.text)),
+        remedy,
+    )
 }
 
 /// Parses a word as an absolute path.
 pub(crate) fn absolute_path(word: &Word, notes: &mut Diagnostics) -> Option<PathBuf> {
     if !word.text.starts_with('/') {
-        let what = format!("`{}` is relative to each node process's working directory", shown(&word.text));
-        return notes.error(&word.place, what, "write the absolute path, valid on every node");
+        let what = format!(
+            "`{}` is relative to each node process's working directory",
+            shown(&word.text)
+        );
+        return notes.error(
+            &word.place,
+            what,
+            "write the absolute path, valid on every node",
+        );
     }
     Some(PathBuf::from(&word.text))
 }
@@ -62,7 +90,11 @@ pub(crate) fn regex(word: &Word, notes: &mut Diagnostics) -> Option<RegexPattern
     RegexPattern::try_from(word.text.clone())
         .map_err(|error| {
             let remedy = "use RE2's syntax, with ranges such as `[a-z]` in place of `\\p` classes";
-            notes.error::<()>(&word.place, format!("`{}`: {error}", shown(&word.text)), remedy)
+            notes.error::<()>(
+                &word.place,
+                format!("`{}`: {error}", shown(&word.text)),
+                remedy,
+            )
         })
         .ok()
 }

@@ -15,7 +15,11 @@ pub(crate) struct Paths {
 
 impl Default for Paths {
     fn default() -> Self {
-        Self { written: "/*".to_owned(), begin: "/".to_owned(), is_open: true }
+        Self {
+            written: "/*".to_owned(),
+            begin: "/".to_owned(),
+            is_open: true,
+        }
     }
 }
 
@@ -27,7 +31,11 @@ impl Paths {
         }
         path_pattern(pattern)?;
         let is_open = pattern.ends_with('*');
-        let mut paths = Self { written: pattern.to_owned(), begin: pattern.to_owned(), is_open };
+        let mut paths = Self {
+            written: pattern.to_owned(),
+            begin: pattern.to_owned(),
+            is_open,
+        };
         if paths.glob().is_some() {
             paths.begin = fold_case(&normalize_path(pattern)).into_owned();
         }
@@ -65,7 +73,11 @@ impl Paths {
 
     /// Whether this pattern matches every path that `other` matches.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        if self.is_open { other.begin.starts_with(&self.begin) } else { self.exact() == other.exact() }
+        if self.is_open {
+            other.begin.starts_with(&self.begin)
+        } else {
+            self.exact() == other.exact()
+        }
     }
 }
 
@@ -94,6 +106,10 @@ mod tests {
         assert_eq!(meet("/a/*", "/a"), None);
         assert_eq!(meet("/a", "/b"), None);
         assert!(paths("/*").is_any() && paths("*").is_any() && !paths("/").is_any());
-        assert!(Paths::new("*.png").is_err() && Paths::new("/a/*/b").is_err() && Paths::new("/a?b").is_err());
+        assert!(
+            Paths::new("*.png").is_err()
+                && Paths::new("/a/*/b").is_err()
+                && Paths::new("/a?b").is_err()
+        );
     }
 }

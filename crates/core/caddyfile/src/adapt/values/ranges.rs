@@ -6,14 +6,24 @@ use std::net::IpAddr;
 use twinsite_model::spec::Cidr;
 
 /// Caddy's `private_ranges`.
-const PRIVATE: [&str; 6] =
-    ["192.168.0.0/16", "172.16.0.0/12", "10.0.0.0/8", "127.0.0.0/8", "fd00::/8", "::1/128"];
+const PRIVATE: [&str; 6] = [
+    "192.168.0.0/16",
+    "172.16.0.0/12",
+    "10.0.0.0/8",
+    "127.0.0.0/8",
+    "fd00::/8",
+    "::1/128",
+];
 
 /// Adds the ranges of these words to a list, without duplicates.
 pub(crate) fn add(words: &[Word], list: &mut Vec<Cidr>, notes: &mut Diagnostics) {
     for word in words {
         let own = [word.text.as_str()];
-        for text in if word.text == "private_ranges" { &PRIVATE[..] } else { &own } {
+        for text in if word.text == "private_ranges" {
+            &PRIVATE[..]
+        } else {
+            &own
+        } {
             match range(text) {
                 Some(range) if list.contains(&range) => {}
                 Some(range) => list.push(range),
@@ -31,8 +41,9 @@ pub(crate) fn add(words: &[Word], list: &mut Vec<Cidr>, notes: &mut Diagnostics)
 }
 
 fn range(text: &str) -> Option<Cidr> {
-    let (address, length) =
-        text.split_once('/').map_or((text, None), |(address, length)| (address, Some(length)));
+    let (address, length) = text
+        .split_once('/')
+        .map_or((text, None), |(address, length)| (address, Some(length)));
     let address: IpAddr = address.parse().ok()?;
     let width: u32 = if address.is_ipv4() { 32 } else { 128 };
     let length = length.map_or(Some(width), |length| length.parse().ok())?;

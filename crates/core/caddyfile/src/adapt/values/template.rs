@@ -30,7 +30,9 @@ fn convert(
         } else if let Some(after) = rest.strip_prefix("\\}") {
             written += "}}";
             rest = after;
-        } else if let Some((name, after)) = placeholder(rest).filter(|(name, _)| !is_group(&written, name)) {
+        } else if let Some((name, after)) =
+            placeholder(rest).filter(|(name, _)| !is_group(&written, name))
+        {
             let Some(variable) = variable(name) else {
                 let what = format!("there is no placeholder `{{{}}}` here", shown(name));
                 let remedy = match name.strip_prefix("env.") {
@@ -70,9 +72,15 @@ fn convert(
 pub(crate) fn literal(word: &Word, notes: &mut Diagnostics) -> Option<String> {
     let template = read(word, notes)?;
     if !template.is_fixed() {
-        let what =
-            format!("`{}` has a placeholder, but this setting takes only fixed text", shown(&word.text));
-        return notes.error(&word.place, what, "write the literal text, with a `handle` block for each case");
+        let what = format!(
+            "`{}` has a placeholder, but this setting takes only fixed text",
+            shown(&word.text)
+        );
+        return notes.error(
+            &word.place,
+            what,
+            "write the literal text, with a `handle` block for each case",
+        );
     }
     Some(template.render(|_, _| ()))
 }
@@ -86,23 +94,34 @@ fn is_group(before: &str, name: &str) -> bool {
 /// as in `{"a": 1}`.
 fn placeholder(text: &str) -> Option<(&str, &str)> {
     let (name, after) = text.strip_prefix('{')?.split_once('}')?;
-    let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | '$' | '>' | '[' | ']' | '/');
+    let is_name =
+        |c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | '$' | '>' | '[' | ']' | '/');
     (!name.is_empty() && name.chars().all(is_name)).then_some((name, after))
 }
 
 /// Maps a short or long placeholder to a template variable.
 fn variable(placeholder: &str) -> Option<String> {
     let long = placeholder.strip_prefix("http.request.");
-    if let Some(name) = placeholder.strip_prefix("header.").or_else(|| long?.strip_prefix("header.")) {
+    if let Some(name) = placeholder
+        .strip_prefix("header.")
+        .or_else(|| long?.strip_prefix("header."))
+    {
         return Some(format!("header.{name}"));
     }
-    if let Some(name) = placeholder.strip_prefix("query.").or_else(|| long?.strip_prefix("uri.query.")) {
+    if let Some(name) = placeholder
+        .strip_prefix("query.")
+        .or_else(|| long?.strip_prefix("uri.query."))
+    {
         return Some(format!("query.{name}"));
     }
-    if let Some(capture) =
-        placeholder.strip_prefix("re.").or_else(|| placeholder.strip_prefix("http.regexp."))
+    if let Some(capture) = placeholder
+        .strip_prefix("re.")
+        .or_else(|| placeholder.strip_prefix("http.regexp."))
     {
-        return Some(format!("re.{}", capture.rsplit('.').next()?.parse::<u8>().ok()?));
+        return Some(format!(
+            "re.{}",
+            capture.rsplit('.').next()?.parse::<u8>().ok()?
+        ));
     }
     let variable = match placeholder {
         "upstream_hostport"
@@ -111,9 +130,8 @@ fn variable(placeholder: &str) -> Option<String> {
         "orig_uri" | "http.request.orig_uri" => "original_uri",
         "orig_path" | "http.request.orig_uri.path" => "original_path",
         "orig_query" | "http.request.orig_uri.query" => "original_query",
-        "host" | "hostport" | "uri" | "path" | "query" | "method" | "scheme" | "port" | "client_ip" => {
-            placeholder
-        }
+        "host" | "hostport" | "uri" | "path" | "query" | "method" | "scheme" | "port"
+        | "client_ip" => placeholder,
         "remote_host" => "remote_ip",
         "uuid" => "request_id",
         "http.vars.client_ip" => "client_ip",

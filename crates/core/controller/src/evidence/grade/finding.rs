@@ -94,16 +94,33 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
-    pub(super) fn new(grade: Grade, evidence: Evidence, impact: Impact, why: impl Into<String>) -> Self {
-        Self { grade, evidence, impact, why: why.into() }
+    pub(super) fn new(
+        grade: Grade,
+        evidence: Evidence,
+        impact: Impact,
+        why: impl Into<String>,
+    ) -> Self {
+        Self {
+            grade,
+            evidence,
+            impact,
+            why: why.into(),
+        }
     }
 
     pub(super) fn unknown(why: &str) -> Self {
-        Self::new(Grade::Unknown, Evidence::UnlocatedSilence, Impact::Unconfirmed, why)
+        Self::new(
+            Grade::Unknown,
+            Evidence::UnlocatedSilence,
+            Impact::Unconfirmed,
+            why,
+        )
     }
 
     /// Whether the node itself is at fault. The health of a site has its own safety rule and alarm.
     pub(crate) fn is_node_fault(&self) -> bool {
-        self.grade <= Grade::Impaired && self.evidence != Evidence::Site && self.impact != Impact::Unconfirmed
+        self.grade <= Grade::Impaired
+            && self.evidence != Evidence::Site
+            && self.impact != Impact::Unconfirmed
     }
 }

@@ -8,7 +8,11 @@ use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Owner};
 /// Whether a node can probe an address from outside. Candidates for a routed address cannot, because they
 /// have it bound locally.
 pub(crate) fn can_probe(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
-    !ip.provider.is_routed() || view.spec.candidates(ip).all(|candidate| candidate.id != node.id)
+    !ip.provider.is_routed()
+        || view
+            .spec
+            .candidates(ip)
+            .all(|candidate| candidate.id != node.id)
 }
 
 /// The part of a client's way that a probe covers.
@@ -40,17 +44,32 @@ pub(super) struct Observer<'a> {
 
 impl<'a> Observer<'a> {
     pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
-        let (owner, NodeReport { floating_ips, peers_heard, .. }) =
-            (view.owner(&ip.name), view.contact(node.id).heard()?);
+        let (
+            owner,
+            NodeReport {
+                floating_ips,
+                peers_heard,
+                ..
+            },
+        ) = (view.owner(&ip.name), view.contact(node.id).heard()?);
         let is_other = owner.is_none_or(|owner| owner.node != node.id);
-        let seen = floating_ips.get(&ip.name).filter(|_| is_other && can_probe(view, ip, node))?;
+        let seen = floating_ips
+            .get(&ip.name)
+            .filter(|_| is_other && can_probe(view, ip, node))?;
         let (reported_at, _) = view.leader_term.report(node.id)?;
-        let has_carrier = !matches!(seen.path, PathView::Broken { fault: PathFault::NoCarrier, .. });
+        let has_carrier = !matches!(
+            seen.path,
+            PathView::Broken {
+                fault: PathFault::NoCarrier,
+                ..
+            }
+        );
         Some(Self {
             node,
             outside: seen.outside.as_ref()?,
             results: &seen.observer,
-            is_connected: has_carrier && owner.is_some_and(|owner| peers_heard.contains(&owner.node)),
+            is_connected: has_carrier
+                && owner.is_some_and(|owner| peers_heard.contains(&owner.node)),
             silent_since: seen.observer.silent_for.map(|time| reported_at - time),
             ip,
             owner,
@@ -75,24 +94,30 @@ impl<'a> Observer<'a> {
     }
 
     pub(super) fn sees_owner(&self) -> bool {
-        self.owner.is_some_and(|owner| self.outside.token() == Some(owner.token))
+        self.owner
+            .is_some_and(|owner| self.outside.token() == Some(owner.token))
     }
 
     /// Returns the result of a probe of the floating IP.
     pub(super) fn at_address(&self, probe: Probe) -> PathQuality {
-        let Probe::Port(port) = probe else { return self.results.quality };
+        let Probe::Port(port) = probe else {
+            return self.results.quality;
+        };
         match (self.outside, self.results.ports.get(&port)) {
             (OutsideView::Answered { .. }, _) if !self.sees_owner() => PathQuality::Unknown,
             // Another cluster responds.
-            (OutsideView::Silent { port: None, .. }, Some(PathQuality::Good)) => PathQuality::Silent,
+            (OutsideView::Silent { port: None, .. }, Some(PathQuality::Good)) => {
+                PathQuality::Silent
+            }
             (_, Some(quality)) => *quality,
             (OutsideView::Answered { .. }, None) => PathQuality::Good,
             // An older node names one port, and probes the others only while the first responds.
-            (OutsideView::Silent { port: Some(named), .. }, None)
-                if *named != port && Some(*named) != self.ip.probe_port() =>
-            {
-                PathQuality::Good
-            }
+            (
+                OutsideView::Silent {
+                    port: Some(named), ..
+                },
+                None,
+            ) if *named != port && Some(*named) != self.ip.probe_port() => PathQuality::Good,
             _ if self.results.has_reached => PathQuality::Silent,
             _ => PathQuality::Unreached,
         }
@@ -100,7 +125,10 @@ impl<'a> Observer<'a> {
 
     pub(super) fn fails(&self, probe: Probe) -> bool {
         match probe {
-            Probe::Port(_) => matches!(self.at_address(probe), PathQuality::Silent | PathQuality::Unreached),
+            Probe::Port(_) => matches!(
+                self.at_address(probe),
+                PathQuality::Silent | PathQuality::Unreached
+            ),
             Probe::Large => self.at_address(probe).is_lossy(),
         }
     }
@@ -112,17 +140,24 @@ impl<'a> Observer<'a> {
         } else {
             None
         };
-        of_port.or_else(|| self.results.candidates.get(&host)).copied().unwrap_or_default()
+        of_port
+            .or_else(|| self.results.candidates.get(&host))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Whether the last probe of a candidate's own address has failed. A verdict takes longer than the shortest delay of a move.
     pub(super) fn doubts_host(&self, host: NodeId, probe: Probe) -> bool {
-        self.results.candidates.contains_key(&host) && self.at_host(host, probe) == PathQuality::Unknown
+        self.results.candidates.contains_key(&host)
+            && self.at_host(host, probe) == PathQuality::Unknown
     }
 
     /// Whether the probe succeeds at any candidate's own address.
     pub(super) fn reaches_a_host(&self, probe: Probe) -> bool {
-        self.results.candidates.keys().any(|host| self.at_host(*host, probe) == PathQuality::Good)
+        self.results
+            .candidates
+            .keys()
+            .any(|host| self.at_host(*host, probe) == PathQuality::Good)
     }
 
     /// Whether the probe once succeeded at the candidates' own addresses, and now succeeds at none.

@@ -67,21 +67,38 @@ impl<'a> Outside<'a> {
         let holder = view.owner(&ip.name).and_then(|owner| {
             Some((
                 owner.node,
-                view.observed(owner.node, &ip.name).filter(|seen| seen.held == Some(owner.token))?,
+                view.observed(owner.node, &ip.name)
+                    .filter(|seen| seen.held == Some(owner.token))?,
             ))
         });
-        let observers = view.spec.nodes.iter().filter_map(|node| Observer::of(view, ip, node)).collect();
-        Self { view: *view, ip, observers, holder }
+        let observers = view
+            .spec
+            .nodes
+            .iter()
+            .filter_map(|node| Observer::of(view, ip, node))
+            .collect();
+        Self {
+            view: *view,
+            ip,
+            observers,
+            holder,
+        }
     }
 
     pub(super) fn findings(&self, node: NodeId) -> Vec<Finding> {
-        let is_owner = self.view.owner(&self.ip.name).is_some_and(|owner| owner.node == node);
-        let mut found =
-            if is_owner { self.owner_findings() } else { self.standby_finding(node).into_iter().collect() };
+        let is_owner = self
+            .view
+            .owner(&self.ip.name)
+            .is_some_and(|owner| owner.node == node);
+        let mut found = if is_owner {
+            self.owner_findings()
+        } else {
+            self.standby_finding(node).into_iter().collect()
+        };
         // A client that uses a node up would follow the address.
         let (report, rules) = (self.view.contact(node).heard(), DisabledRules::for_thread());
-        let is_full =
-            report.is_some_and(|it| it.load.is_full) && !rules.has(DisabledRule::FullNodeCountsAsBroken);
+        let is_full = report.is_some_and(|it| it.load.is_full)
+            && !rules.has(DisabledRule::FullNodeCountsAsBroken);
         let is_busy = report.is_some_and(|it| it.load.is_busy);
         for finding in &mut found {
             if report.is_none() || is_full || (is_busy && finding.evidence == Evidence::Loss) {
@@ -93,42 +110,72 @@ impl<'a> Outside<'a> {
     }
 
     fn owner_findings(&self) -> Vec<Finding> {
-        let mut silent: Vec<_> = self.known_ports().filter_map(|port| self.judge(port)).collect();
+        let mut silent: Vec<_> = self
+            .known_ports()
+            .filter_map(|port| self.judge(port))
+            .collect();
         let is_total = silent.len() == self.known_ports().count();
         silent.sort_by_key(|finding| (finding.grade, finding.evidence));
-        let silence = silent.into_iter().next().map(|finding| match finding.impact {
-            _ if !is_total => Finding { grade: Grade::Impaired, ..finding },
-            Impact::Unconfirmed => finding,
-            _ => Finding { impact: Impact::NotServed, ..finding },
-        });
-        let found: Vec<_> = silence.into_iter().chain(self.judge(Probe::Large)).collect();
+        let silence = silent
+            .into_iter()
+            .next()
+            .map(|finding| match finding.impact {
+                _ if !is_total => Finding {
+                    grade: Grade::Impaired,
+                    ..finding
+                },
+                Impact::Unconfirmed => finding,
+                _ => Finding {
+                    impact: Impact::NotServed,
+                    ..finding
+                },
+            });
+        let found: Vec<_> = silence
+            .into_iter()
+            .chain(self.judge(Probe::Large))
+            .collect();
         if !found.is_empty() {
             return found;
         }
         if self.is_reached() {
             let awaited = self.new_observer().filter(|_| !self.passes_router());
-            let unconfirmed =
-                |node: &NodeSpec| Finding::unknown(&format!("{} has not reached it yet", node.name));
+            let unconfirmed = |node: &NodeSpec| {
+                Finding::unknown(&format!("{} has not reached it yet", node.name))
+            };
             return awaited.map(unconfirmed).into_iter().collect();
         }
-        let is_silent =
-            !self.observers.is_empty() && self.observers.iter().all(|it| it.outside.token().is_none());
+        let is_silent = !self.observers.is_empty()
+            && self.observers.iter().all(|it| it.outside.token().is_none());
         let is_unserved = is_silent && (self.holder.is_none() || is_total);
-        let impact = if is_unserved { Impact::NotServed } else { Impact::Unconfirmed };
-        vec![Finding { impact, ..Finding::unknown("no probe from outside reaches the address") }]
+        let impact = if is_unserved {
+            Impact::NotServed
+        } else {
+            Impact::Unconfirmed
+        };
+        vec![Finding {
+            impact,
+            ..Finding::unknown("no probe from outside reaches the address")
+        }]
     }
 
     /// Returns a node that may probe through the router, and has had no time yet to succeed or to raise a warning.
     fn new_observer(&self) -> Option<&'a NodeSpec> {
-        let mut reporting = self.view.spec.nodes.iter().filter(|node| self.view.contact(node.id).is_heard());
-        reporting.find(|node| match self.observers.iter().find(|it| it.node.id == node.id) {
-            Some(it) => {
-                !it.results.has_reached
-                    && it.results.beyond_router != Some(false)
-                    && !self.has_lasted(it, GRACE)
-            }
-            None => node.kind == NodeKind::Witness,
-        })
+        let mut reporting = self
+            .view
+            .spec
+            .nodes
+            .iter()
+            .filter(|node| self.view.contact(node.id).is_heard());
+        reporting.find(
+            |node| match self.observers.iter().find(|it| it.node.id == node.id) {
+                Some(it) => {
+                    !it.results.has_reached
+                        && it.results.beyond_router != Some(false)
+                        && !self.has_lasted(it, GRACE)
+                }
+                None => node.kind == NodeKind::Witness,
+            },
+        )
     }
 
     /// Judges one probe of the owner, as if the address had no other port.
@@ -138,18 +185,32 @@ impl<'a> Outside<'a> {
         let (is_alone, is_routed) = (failing.len() == 1, self.ip.provider.is_routed());
         // A provider's routing, or the observer's own MTU, spares the hosts' addresses. So the owner's must fail too.
         let needs_host = is_routed || probe == Probe::Large;
-        let differs = failing
-            .iter()
-            .any(|it| it.reaches_a_host(probe) && (!needs_host || it.at_host(owner, probe).is_bad()));
+        let differs = failing.iter().any(|it| {
+            it.reaches_a_host(probe) && (!needs_host || it.at_host(owner, probe).is_bad())
+        });
         let is_everywhere = failing.iter().all(|it| it.fails_everywhere(probe));
         if is_alone && !self.credibility(first, probe, differs).counts() {
             return None;
         }
-        let names = failing.iter().map(|it| it.node.name.as_str()).collect::<Vec<_>>().join(", ");
+        let names = failing
+            .iter()
+            .map(|it| it.node.name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ");
         let Probe::Port(port) = probe else {
-            let grade = if differs || !is_alone { Grade::Impaired } else { Grade::Unknown };
-            let is_black_hole = failing.iter().all(|it| it.results.quality == PathQuality::BlackHole);
-            let impact = if is_black_hole { Impact::BlackHole } else { Impact::Lossy };
+            let grade = if differs || !is_alone {
+                Grade::Impaired
+            } else {
+                Grade::Unknown
+            };
+            let is_black_hole = failing
+                .iter()
+                .all(|it| it.results.quality == PathQuality::BlackHole);
+            let impact = if is_black_hole {
+                Impact::BlackHole
+            } else {
+                Impact::Lossy
+            };
             let why = format!("many large probes fail from {names}");
             return Some(Finding::new(grade, Evidence::Loss, impact, why));
         };
@@ -160,8 +221,16 @@ impl<'a> Outside<'a> {
             "it was never reached"
         };
         Some(Finding {
-            grade: if differs || !is_alone { Grade::Dead } else { Grade::Impaired },
-            evidence: if is_located { Evidence::Silence } else { Evidence::UnlocatedSilence },
+            grade: if differs || !is_alone {
+                Grade::Dead
+            } else {
+                Grade::Impaired
+            },
+            evidence: if is_located {
+                Evidence::Silence
+            } else {
+                Evidence::UnlocatedSilence
+            },
             impact: if is_alone && !self.has_lasted(first, GRACE) {
                 Impact::Unconfirmed
             } else {
@@ -189,7 +258,9 @@ impl<'a> Outside<'a> {
         let trend = match probe {
             Probe::Port(_) => self.traffic_trend(observer, probe),
             // Small packets of clients pass a black hole too.
-            Probe::Large if observer.results.quality == PathQuality::BlackHole && !is_contradicted => {
+            Probe::Large
+                if observer.results.quality == PathQuality::BlackHole && !is_contradicted =>
+            {
                 TrafficTrend::Absent
             }
             Probe::Large if self.has_traffic(probe, TRAFFIC_CONFIRMS) => TrafficTrend::Continues,
@@ -210,8 +281,8 @@ impl<'a> Outside<'a> {
         let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
         // Owner and observer count on different clocks, and their reports take different times.
         let counted = self.view.now.since(since).min(2 * TRAFFIC_COUNTS);
-        let error =
-            self.view.timing.outlast(counted).saturating_sub(counted) + self.view.timing.round_trip_max();
+        let error = self.view.timing.outlast(counted).saturating_sub(counted)
+            + self.view.timing.round_trip_max();
         let failure_began = since - SAME_MOMENT - error..=since + error;
         let (connected_at, acknowledged_at) = self.traffic_at(probe);
         if connected_at.max(acknowledged_at) > Some(*failure_began.end()) {
@@ -235,7 +306,11 @@ impl<'a> Outside<'a> {
         let is_far = |it: &Observer<'_>| it.is_far() && it.results.has_reached;
         let has_far = others.clone().any(is_far);
         let farthest = others.filter(|it| is_far(it) || !has_far);
-        let is_reached = |probe| farthest.clone().any(|it| it.at_host(node, probe) == PathQuality::Good);
+        let is_reached = |probe| {
+            farthest
+                .clone()
+                .any(|it| it.at_host(node, probe) == PathQuality::Good)
+        };
         let probes = [Probe::Large].into_iter().chain(self.ports());
         let fault = probes.filter(|probe| !is_reached(*probe)).find_map(|probe| {
             let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
@@ -258,30 +333,48 @@ impl<'a> Outside<'a> {
     /// Returns the failing probes that lower no grade, each with the node to look at.
     pub(crate) fn warnings(&self) -> Vec<(NodeId, String)> {
         let is_sound = || super::impact(&self.view, self.ip) >= Impact::Unconfirmed;
-        let Some((owner, _)) = self.holder.filter(|_| is_sound()) else { return Vec::new() };
+        let Some((owner, _)) = self.holder.filter(|_| is_sound()) else {
+            return Vec::new();
+        };
         let ip = &self.ip.name;
         let unreached = self.ip.ports.iter().filter(|port| {
-            !self.is_known(**port) && self.observers.iter().any(|it| it.fails(Probe::Port(**port)))
+            !self.is_known(**port)
+                && self
+                    .observers
+                    .iter()
+                    .any(|it| it.fails(Probe::Port(**port)))
         });
         let ports = unreached.map(|port| {
-            (owner, format!("no observer has ever reached port {port} of {ip}; check the firewall"))
+            (
+                owner,
+                format!("no observer has ever reached port {port} of {ip}; check the firewall"),
+            )
         });
         let is_blocked = |it: &Observer<'_>, port| match it.at_address(port) {
             PathQuality::Silent => it.is_connected || it.is_far(),
-            PathQuality::Unreached => it.is_far() && self.reached_from(port) != Some(Distance::BeyondRouter),
+            PathQuality::Unreached => {
+                it.is_far() && self.reached_from(port) != Some(Distance::BeyondRouter)
+            }
             _ => false,
         };
         let suspects = self.observers.iter().filter(|it| {
             let is_unsteady =
                 it.results.quality == PathQuality::Unsteady && it.fails_everywhere(Probe::Large);
-            let is_silent = self.has_lasted(it, GRACE) && self.known_ports().any(|port| is_blocked(it, port));
+            let is_silent =
+                self.has_lasted(it, GRACE) && self.known_ports().any(|port| is_blocked(it, port));
             is_silent || (it.is_far() && (is_unsteady || it.fails(Probe::Large)))
         });
         // A standby with a fault has an alarm already.
-        let suspects = suspects.filter(|it| super::fault(&self.view, self.ip, it.node.id).is_none());
-        let why =
-            || format!("its probes of {ip} fail; check its uplink, and exempt it from bans and rate limits");
-        ports.chain(suspects.map(|it| (it.node.id, why()))).collect()
+        let suspects =
+            suspects.filter(|it| super::fault(&self.view, self.ip, it.node.id).is_none());
+        let why = || {
+            format!(
+                "its probes of {ip} fail; check its uplink, and exempt it from bans and rate limits"
+            )
+        };
+        ports
+            .chain(suspects.map(|it| (it.node.id, why())))
+            .collect()
     }
 
     /// Returns an observer that sees the owner's token and reaches every port, unless a farther one has yet to.
@@ -306,7 +399,8 @@ impl<'a> Outside<'a> {
 
     /// Whether the owner should announce the address again, because a switch or the router may have lost it.
     pub(crate) fn needs_announcement(&self) -> bool {
-        let is_new = |it: &Observer<'_>| it.outside.token().is_none() && !self.has_lasted(it, REPAIR_FOR);
+        let is_new =
+            |it: &Observer<'_>| it.outside.token().is_none() && !self.has_lasted(it, REPAIR_FOR);
         self.holder.is_some()
             && (self.observers.iter().any(is_new)
                 || self.known_ports().any(|port| self.judge(port).is_some()))
@@ -314,14 +408,19 @@ impl<'a> Outside<'a> {
 
     /// Whether an observer or a client reaches the owner through a router now.
     pub(super) fn passes_router(&self) -> bool {
-        let is_probed = self.ports().any(|port| self.reached_from(port) == Some(Distance::BeyondRouter));
+        let is_probed = self
+            .ports()
+            .any(|port| self.reached_from(port) == Some(Distance::BeyondRouter));
         self.holder.is_some() && (is_probed || self.has_traffic(Probe::Large, TRAFFIC_IS_FRESH))
     }
 
     /// Whether clients still get data where the probes of a finding fail.
     pub(crate) fn has_traffic_despite(&self, finding: &Finding) -> bool {
-        let probe =
-            if let Impact::PortSilent(port) = finding.impact { Probe::Port(port) } else { Probe::Large };
+        let probe = if let Impact::PortSilent(port) = finding.impact {
+            Probe::Port(port)
+        } else {
+            Probe::Large
+        };
         finding.evidence.is_from_observers() && self.has_traffic(probe, TRAFFIC_COUNTS)
     }
 
@@ -340,7 +439,9 @@ impl<'a> Outside<'a> {
     }
 
     fn has_lasted(&self, observer: &Observer<'_>, time: Duration) -> bool {
-        observer.silent_since.is_none_or(|since| self.view.now >= since + time)
+        observer
+            .silent_since
+            .is_none_or(|since| self.view.now >= since + time)
     }
 
     fn ports(&self) -> impl Iterator<Item = Probe> {
@@ -348,42 +449,74 @@ impl<'a> Outside<'a> {
     }
 
     fn known_ports(&self) -> impl Iterator<Item = Probe> {
-        self.ip.ports.iter().copied().filter(|port| self.is_known(*port)).map(Probe::Port)
+        self.ip
+            .ports
+            .iter()
+            .copied()
+            .filter(|port| self.is_known(*port))
+            .map(Probe::Port)
     }
 
     /// Whether a port was ever reached. In some networks the nodes cannot reach the public side.
     fn is_known(&self, port: u16) -> bool {
         // Every verification needs the first port, and that of an older node needs all.
         let is_verified = || {
-            self.ip.probe_port() == Some(port) || self.observers.iter().all(|it| it.results.ports.is_empty())
+            self.ip.probe_port() == Some(port)
+                || self.observers.iter().all(|it| it.results.ports.is_empty())
         };
-        let mut moves = self.view.state.history.iter().filter(|made| made.ip == self.ip.name);
-        self.observers.iter().any(|it| it.at_address(Probe::Port(port)) != PathQuality::Unreached)
-            || (is_verified() && moves.any(|made| matches!(made.ended, Some((_, Outcome::Verified)))))
+        let mut moves = self
+            .view
+            .state
+            .history
+            .iter()
+            .filter(|made| made.ip == self.ip.name);
+        self.observers
+            .iter()
+            .any(|it| it.at_address(Probe::Port(port)) != PathQuality::Unreached)
+            || (is_verified()
+                && moves.any(|made| matches!(made.ended, Some((_, Outcome::Verified)))))
     }
 
     /// A client on the segment does not prove the way through the router.
     fn has_new_client(&self, probe: Probe, through_router: bool) -> bool {
-        let (Probe::Port(port), Some((_, seen))) = (probe, self.holder) else { return false };
-        let clients = if through_router { &seen.last_routed_clients } else { &seen.last_clients };
-        clients.get(&port).is_some_and(|age| *age < self.view.timing.detection_unit().min(CONNECTION_PROVES))
+        let (Probe::Port(port), Some((_, seen))) = (probe, self.holder) else {
+            return false;
+        };
+        let clients = if through_router {
+            &seen.last_routed_clients
+        } else {
+            &seen.last_clients
+        };
+        clients
+            .get(&port)
+            .is_some_and(|age| *age < self.view.timing.detection_unit().min(CONNECTION_PROVES))
     }
 
     fn has_traffic(&self, probe: Probe, within: Duration) -> bool {
         let (connected_at, acknowledged_at) = self.traffic_at(probe);
-        connected_at.max(acknowledged_at).is_some_and(|at| self.view.now < at + within)
+        connected_at
+            .max(acknowledged_at)
+            .is_some_and(|at| self.view.now < at + within)
     }
 
     /// Returns when a client beyond the router last connected, and when one acknowledged data on an open connection.
     /// Only a fault of a single port needs that port's traffic.
     fn traffic_at(&self, probe: Probe) -> (Option<BootTime>, Option<BootTime>) {
-        let Some((owner, seen)) = self.holder else { return (None, None) };
-        let is_single = |it: &Observer<'_>| it.fails(probe) && self.ports().any(|port| !it.fails(port));
+        let Some((owner, seen)) = self.holder else {
+            return (None, None);
+        };
+        let is_single =
+            |it: &Observer<'_>| it.fails(probe) && self.ports().any(|port| !it.fails(port));
         let is_any = probe == Probe::Large || !self.observers.iter().any(is_single);
         let newest = |ages: &BTreeMap<u16, Duration>| {
-            let ages = ages.iter().filter(|(port, _)| is_any || probe == Probe::Port(**port));
+            let ages = ages
+                .iter()
+                .filter(|(port, _)| is_any || probe == Probe::Port(**port));
             Some(self.view.leader_term.report(owner)?.0 - ages.map(|(_, age)| *age).min()?)
         };
-        (newest(&seen.last_routed_clients), newest(&seen.last_traffic))
+        (
+            newest(&seen.last_routed_clients),
+            newest(&seen.last_traffic),
+        )
     }
 }

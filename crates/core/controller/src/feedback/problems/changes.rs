@@ -28,7 +28,13 @@ pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
     }
     others.extend(blamed.into_iter().map(|(later_changes, groups)| {
         let (effects, symptoms): (Vec<_>, Vec<_>) = groups.into_iter().unzip();
-        (Cause::Change { effects, later_changes }, symptoms.concat())
+        (
+            Cause::Change {
+                effects,
+                later_changes,
+            },
+            symptoms.concat(),
+        )
     }));
     others
 }
@@ -37,35 +43,56 @@ pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
 fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
     let (current, start) = (view.state.wanted_spec()?, start(view, symptoms));
     let mut new = current;
-    view.state.earlier_specs.iter().rev().enumerate().find_map(|(later_changes, former)| {
-        let new = std::mem::replace(&mut new, &former.spec);
-        let trial = view.state.running_trial().filter(|_| later_changes == 0);
-        let suspect_time = || match cause {
-            Cause::Upstreams(_) => alarms::suspect_time(view, later_changes).min(alarms::probing_time(view)),
-            _ => alarms::suspect_time(view, later_changes),
-        };
-        let has_followed = start.map_or(trial.is_some(), |start| {
-            start.plus(EVIDENCE_AGE_MAX) >= former.until
-                && (trial.is_some() || start.since(former.until) < suspect_time())
-        });
-        // An older failure may hide that of the change, so no trial passes beside it.
-        let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
-        let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
-        (is_suspect && former.replaced_by != TRIAL_AUTHOR && differs(new) && differs(current))
-            .then_some(later_changes)
-    })
+    view.state
+        .earlier_specs
+        .iter()
+        .rev()
+        .enumerate()
+        .find_map(|(later_changes, former)| {
+            let new = std::mem::replace(&mut new, &former.spec);
+            let trial = view.state.running_trial().filter(|_| later_changes == 0);
+            let suspect_time = || match cause {
+                Cause::Upstreams(_) => {
+                    alarms::suspect_time(view, later_changes).min(alarms::probing_time(view))
+                }
+                _ => alarms::suspect_time(view, later_changes),
+            };
+            let has_followed = start.map_or(trial.is_some(), |start| {
+                start.plus(EVIDENCE_AGE_MAX) >= former.until
+                    && (trial.is_some() || start.since(former.until) < suspect_time())
+            });
+            // An older failure may hide that of the change, so no trial passes beside it.
+            let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
+            let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
+            (is_suspect && former.replaced_by != TRIAL_AUTHOR && differs(new) && differs(current))
+                .then_some(later_changes)
+        })
 }
 
 /// Returns the start of the worst symptom; `None` if that may have been before this leader's election.
 fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
-    let down = symptoms.iter().find_map(|it| if let Symptom::Down(ip, _) = it { Some(ip) } else { None });
+    let down = symptoms.iter().find_map(|it| {
+        if let Symptom::Down(ip, _) = it {
+            Some(ip)
+        } else {
+            None
+        }
+    });
     let verdicts = symptoms.iter().filter_map(|it| match it {
         Symptom::Unhealthy(site) => Some(view.health(site).changed),
         _ => None,
     });
     let of_alarm = || {
-        let alarm = symptoms.iter().filter_map(Symptom::alarm).min_by_key(|alarm| !alarm.is_critical())?;
-        let since = view.leader_term.pending_alarms.get(alarm).copied().unwrap_or(view.now);
+        let alarm = symptoms
+            .iter()
+            .filter_map(Symptom::alarm)
+            .min_by_key(|alarm| !alarm.is_critical())?;
+        let since = view
+            .leader_term
+            .pending_alarms
+            .get(alarm)
+            .copied()
+            .unwrap_or(view.now);
         (since > view.settled_at() + alarms::delay(view) / 4).then(|| view.wall_at(since))
     };
     down.and_then(|ip| view.leader_term.outages.down_since(ip, view.wall()))
@@ -95,9 +122,11 @@ fn concerns(
     let addresses = || old.floating_ips != new.floating_ips;
     let routes = || old.routes != new.routes || old.tcp_routes != new.tcp_routes;
     match cause {
-        Cause::Missing { nodes, .. } => nodes
-            .iter()
-            .any(|node| old.node(*node).zip(new.node(*node)).is_some_and(|(old, new)| old.peer != new.peer)),
+        Cause::Missing { nodes, .. } => nodes.iter().any(|node| {
+            old.node(*node)
+                .zip(new.node(*node))
+                .is_some_and(|(old, new)| old.peer != new.peer)
+        }),
         Cause::Provider { .. } => addresses() || old.nodes != new.nodes,
         Cause::NoCertificate { .. } => certificates() || addresses() || routes(),
         Cause::Upstreams(names) => {
@@ -118,7 +147,10 @@ fn concerns(
             _ => addresses() || certificates() || old.proxy != new.proxy,
         },
         Cause::Alarm(alarm) => match alarm {
-            Alarm::NotServed { obstacle: Obstacle::OwnersFailed { .. }, .. } => true,
+            Alarm::NotServed {
+                obstacle: Obstacle::OwnersFailed { .. },
+                ..
+            } => true,
             Alarm::TcpRouteDown { route } => {
                 let of = |spec: &ClusterSpec| {
                     let routes = spec.tcp_routes.iter().filter(|known| known.name == *route);
@@ -129,13 +161,17 @@ fn concerns(
                 };
                 health() || of(old) != of(new)
             }
-            Alarm::RequestsFail { .. } => probes() || routes() || certificates() || old.proxy != new.proxy,
+            Alarm::RequestsFail { .. } => {
+                probes() || routes() || certificates() || old.proxy != new.proxy
+            }
             Alarm::RedisMissing | Alarm::RedisAlone { .. } | Alarm::RedisImpaired { .. } => {
                 old.redis != new.redis
             }
-            Alarm::MediaLost { .. } | Alarm::Drift { what: Drift::AnnouncedDiffers { .. }, .. } => {
-                old.media != new.media || old.sites != new.sites
-            }
+            Alarm::MediaLost { .. }
+            | Alarm::Drift {
+                what: Drift::AnnouncedDiffers { .. },
+                ..
+            } => old.media != new.media || old.sites != new.sites,
             Alarm::CertificateNotRenewed { .. } => certificates(),
             Alarm::EntranceClosed { .. } => false,
             _ => alarm.ip().is_some() && addresses(),

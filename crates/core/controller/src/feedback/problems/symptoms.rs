@@ -26,9 +26,15 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     // A new leader lacks reports.
     if view.settled() {
         conditions = alarms::conditions(view, me);
-        conditions.extend(certificates::alarm(view).into_iter().chain(certificates::order_alarms(view)));
+        conditions.extend(
+            certificates::alarm(view)
+                .into_iter()
+                .chain(certificates::order_alarms(view)),
+        );
         let nodes = view.spec.nodes.iter().map(|node| node.id);
-        let missing: Vec<_> = nodes.filter(|node| *node != me && view.contact(*node).is_silent()).collect();
+        let missing: Vec<_> = nodes
+            .filter(|node| *node != me && view.contact(*node).is_silent())
+            .collect();
         found.extend((!missing.is_empty()).then_some(Symptom::Missing(missing)));
     }
     found.extend(conditions.into_iter().map(Symptom::Alarm));
@@ -62,25 +68,43 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
 
 /// Returns why an address is down. The short gap of a move from a working owner does not count.
 fn failure(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Failure> {
-    let Service::Down(failure) = service::of(view, ip) else { return None };
-    let has_lasted = view.leader_term.outages.down_since(&ip.name, view.wall()).is_some();
+    let Service::Down(failure) = service::of(view, ip) else {
+        return None;
+    };
+    let has_lasted = view
+        .leader_term
+        .outages
+        .down_since(&ip.name, view.wall())
+        .is_some();
     (has_lasted || !matches!(failure, Failure::Vacant(Some(_)))).then_some(failure)
 }
 
 /// Whether only the pause keeps an address from a running node.
 pub(super) fn waits_for_resume(view: &View<'_>, ip: &FloatingIpName) -> bool {
-    let Some(ip) = view.ip(ip).filter(|ip| view.operation(&ip.name).is_none()) else { return false };
-    let placement::PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else { return false };
-    blocked.rules.iter().any(|result| result.rule == twinsite_model::SafetyRule::NotPaused && !result.holds())
+    let Some(ip) = view.ip(ip).filter(|ip| view.operation(&ip.name).is_none()) else {
+        return false;
+    };
+    let placement::PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else {
+        return false;
+    };
+    blocked
+        .rules
+        .iter()
+        .any(|result| result.rule == twinsite_model::SafetyRule::NotPaused && !result.holds())
 }
 
 impl Symptom {
     fn rank(&self) -> u8 {
         match self {
-            Self::Paused | Self::Alarm(Alarm::NotServed { obstacle: Obstacle::Policy, .. }) => 0,
+            Self::Paused
+            | Self::Alarm(Alarm::NotServed {
+                obstacle: Obstacle::Policy,
+                ..
+            }) => 0,
             Self::Alarm(Alarm::ProviderUnable { .. }) => 1,
             Self::Missing(_) => 2,
-            Self::Alarm(Alarm::RedisMissing | Alarm::AddressConflict { .. }) | Self::NoCertificate => 3,
+            Self::Alarm(Alarm::RedisMissing | Alarm::AddressConflict { .. })
+            | Self::NoCertificate => 3,
             Self::Unhealthy(_) => 4,
             _ if self.node_fault().is_some() => 5,
             Self::Alarm(Alarm::NotServed { .. } | Alarm::FailoverPending { .. }) => 6,
@@ -90,7 +114,11 @@ impl Symptom {
     }
 
     pub(super) const fn alarm(&self) -> Option<&Alarm> {
-        if let Self::Alarm(alarm) = self { Some(alarm) } else { None }
+        if let Self::Alarm(alarm) = self {
+            Some(alarm)
+        } else {
+            None
+        }
     }
 
     /// Returns the node that cannot serve clients, with the reason.
@@ -99,7 +127,10 @@ impl Symptom {
             Self::Down(_, Failure::Broken { node, why })
             | Self::Alarm(
                 Alarm::NodeUnable { node, why, .. }
-                | Alarm::NotServed { obstacle: Obstacle::OwnerBroken { node, why }, .. },
+                | Alarm::NotServed {
+                    obstacle: Obstacle::OwnerBroken { node, why },
+                    ..
+                },
             ) => Some((*node, why)),
             _ => None,
         }
@@ -109,7 +140,10 @@ impl Symptom {
     pub(super) fn evidence(&self, view: &View<'_>) -> Option<Evidence> {
         let (node, why) = self.node_fault()?;
         let ip = view.ip(self.unserved().or_else(|| self.alarm()?.ip())?)?;
-        grade::findings(view, ip, node).into_iter().find(|it| why.ends_with(&it.why)).map(|it| it.evidence)
+        grade::findings(view, ip, node)
+            .into_iter()
+            .find(|it| why.ends_with(&it.why))
+            .map(|it| it.evidence)
     }
 
     /// Returns the address that is not served.
@@ -123,9 +157,14 @@ impl Symptom {
     /// Returns the address at which clients do not reach its owner.
     pub(super) const fn unreached(&self) -> Option<&FloatingIpName> {
         match self {
-            Self::Alarm(Alarm::Drift { what: Drift::AnnouncedDiffers { .. }, .. }) => None,
+            Self::Alarm(Alarm::Drift {
+                what: Drift::AnnouncedDiffers { .. },
+                ..
+            }) => None,
             Self::Alarm(
-                Alarm::Drift { ip, .. } | Alarm::NotVerified { ip, .. } | Alarm::FailoverPending { ip },
+                Alarm::Drift { ip, .. }
+                | Alarm::NotVerified { ip, .. }
+                | Alarm::FailoverPending { ip },
             ) => Some(ip),
             _ => self.unserved(),
         }

@@ -12,24 +12,39 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::RedundancyLost { .. } => "Without a majority of the voters, no node takes over.",
         Alarm::NoStandby { .. } => "The service stops if the present owner fails.",
         Alarm::NotServed { .. } => "Users cannot reach the service at this address.",
-        Alarm::BreakerOpen { .. } => "An address stays at an unhealthy site. A dead owner is still replaced.",
-        Alarm::NotVerified { .. } => "Users may not reach the service.",
-        Alarm::Drift { what: Drift::OutsideSilent | Drift::PortSilent { .. }, .. } => {
-            "Users outside probably get no response."
+        Alarm::BreakerOpen { .. } => {
+            "An address stays at an unhealthy site. A dead owner is still replaced."
         }
-        Alarm::Drift { what: Drift::OutsideLossy, .. } => "Pages may load slowly, or not at all.",
+        Alarm::NotVerified { .. } => "Users may not reach the service.",
+        Alarm::Drift {
+            what: Drift::OutsideSilent | Drift::PortSilent { .. },
+            ..
+        } => "Users outside probably get no response.",
+        Alarm::Drift {
+            what: Drift::OutsideLossy,
+            ..
+        } => "Pages may load slowly, or not at all.",
         Alarm::Drift { .. } => "Users may reach the wrong node, or get no media.",
         Alarm::AddressConflict { .. } => "Some users reach that host instead of the service.",
-        Alarm::FailoverPending { .. } => "Users still reach the former owner, or no node if it is down.",
-        Alarm::ProviderUnable { .. } => "A failover needs one node whose calls to the provider work.",
+        Alarm::FailoverPending { .. } => {
+            "Users still reach the former owner, or no node if it is down."
+        }
+        Alarm::ProviderUnable { .. } => {
+            "A failover needs one node whose calls to the provider work."
+        }
         Alarm::NodeUnable { .. } => "That node is no standby for the address.",
-        Alarm::NodeDegraded { kind: FaultKind::Probes, .. } => {
-            "Some users may be blocked too, and the cluster may miss a fault."
-        }
-        Alarm::NodeDegraded { kind: FaultKind::Overload, .. } => {
-            "The clients that use the most are rejected first."
-        }
-        Alarm::NodeDegraded { kind: FaultKind::Relay, .. } => {
+        Alarm::NodeDegraded {
+            kind: FaultKind::Probes,
+            ..
+        } => "Some users may be blocked too, and the cluster may miss a fault.",
+        Alarm::NodeDegraded {
+            kind: FaultKind::Overload,
+            ..
+        } => "The clients that use the most are rejected first.",
+        Alarm::NodeDegraded {
+            kind: FaultKind::Relay,
+            ..
+        } => {
             "A planned move to or from that node may stall clients for seconds, unless it has `--close`."
         }
         Alarm::NodeDegraded { .. } => {
@@ -43,8 +58,12 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::TcpRouteDown { .. } => "The clients of that route are not served.",
         Alarm::ProgramFails { .. } => "The clients of that program may not be served.",
         Alarm::RedisMissing => "Users cannot log in, and requests that need a session fail.",
-        Alarm::CertificateNotRenewed { .. } => "Browsers reject the service without a valid certificate.",
-        Alarm::CertificateEnds { .. } => "After that day, the nodes reject each other and the cluster stops.",
+        Alarm::CertificateNotRenewed { .. } => {
+            "Browsers reject the service without a valid certificate."
+        }
+        Alarm::CertificateEnds { .. } => {
+            "After that day, the nodes reject each other and the cluster stops."
+        }
         Alarm::RedisAlone { .. } => "All users would have to log in again.",
     }
 }
@@ -158,7 +177,11 @@ pub(super) fn tolerance(tolerated: u32) -> String {
     }
 }
 
-fn not_served(ip: &FloatingIpName, obstacle: &Obstacle, name: NodeNameLookup<'_>) -> (String, &'static str) {
+fn not_served(
+    ip: &FloatingIpName,
+    obstacle: &Obstacle,
+    name: NodeNameLookup<'_>,
+) -> (String, &'static str) {
     match obstacle {
         Obstacle::Paused => (
             format!("{ip} has no running owner, and automatic moves are paused"),
@@ -172,10 +195,13 @@ fn not_served(ip: &FloatingIpName, obstacle: &Obstacle, name: NodeNameLookup<'_>
             format!("{} owns {ip} and cannot serve it: {why}", name(*node)),
             "Repair that. `twinsite explain` shows whether another node can take over.",
         ),
-        Obstacle::NoCandidate => {
-            (format!("{ip} has no running owner, and no node can take over"), "`twinsite explain` lists why.")
-        }
-        Obstacle::OwnersFailed { applied: Some(revision) } => (
+        Obstacle::NoCandidate => (
+            format!("{ip} has no running owner, and no node can take over"),
+            "`twinsite explain` lists why.",
+        ),
+        Obstacle::OwnersFailed {
+            applied: Some(revision),
+        } => (
             format!("No node has served {ip} since specification revision {revision} was applied"),
             "`twinsite spec rollback` reverts the change. `twinsite explain` lists the failures.",
         ),
@@ -188,14 +214,22 @@ fn not_served(ip: &FloatingIpName, obstacle: &Obstacle, name: NodeNameLookup<'_>
 
 fn drift(ip: &FloatingIpName, what: &Drift, name: NodeNameLookup<'_>) -> String {
     match what {
-        Drift::OwnerDoesNotHold { owner } => format!("{} owns {ip} and does not hold it", name(*owner)),
-        Drift::HeldByOther { node, .. } => format!("{} holds {ip} and does not own it", name(*node)),
+        Drift::OwnerDoesNotHold { owner } => {
+            format!("{} owns {ip} and does not hold it", name(*owner))
+        }
+        Drift::HeldByOther { node, .. } => {
+            format!("{} holds {ip} and does not own it", name(*node))
+        }
         Drift::OutsideSeesOther { node, .. } => {
             format!("External probes show that {} responds at {ip}", name(*node))
         }
         Drift::OutsideSilent => format!("{ip} does not respond to external probes"),
-        Drift::PortSilent { port } => format!("Port {port} of {ip} does not respond to external probes"),
-        Drift::OutsideLossy => format!("Many large probes of {ip} fail: look for packet loss or a wrong MTU"),
+        Drift::PortSilent { port } => {
+            format!("Port {port} of {ip} does not respond to external probes")
+        }
+        Drift::OutsideLossy => {
+            format!("Many large probes of {ip} fail: look for packet loss or a wrong MTU")
+        }
         Drift::AnnouncedDiffers { instances } => {
             format!("{instances} meeting instances announce a wrong address for media")
         }

@@ -68,31 +68,48 @@ impl QuorumLoss {
     pub fn text(&self, state: &State) -> QuorumLossText {
         let name = |node: NodeId| state.node_name(node);
         let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
-        let fates: Vec<_> = ips.clone().map(|ip| (address(state, &ip.name), self.fate(state, ip))).collect();
-        let down: Vec<_> = fates.iter().filter(|(_, fate)| *fate == Fate::Down).map(|(ip, _)| ip).collect();
-        let is_only_cut_off = fates.iter().any(|(_, fate)| matches!(fate, Fate::Leased(_)));
+        let fates: Vec<_> = ips
+            .clone()
+            .map(|ip| (address(state, &ip.name), self.fate(state, ip)))
+            .collect();
+        let down: Vec<_> = fates
+            .iter()
+            .filter(|(_, fate)| *fate == Fate::Down)
+            .map(|(ip, _)| ip)
+            .collect();
+        let is_only_cut_off = fates
+            .iter()
+            .any(|(_, fate)| matches!(fate, Fate::Leased(_)));
         let mut consequences: Vec<_> = fates
             .iter()
             .filter_map(|(ip, fate)| match fate {
                 Fate::Down => None,
-                Fate::OwnerMissing(node) => {
-                    Some(format!("{ip} is probably down, because its owner {} is missing", name(*node)))
-                }
+                Fate::OwnerMissing(node) => Some(format!(
+                    "{ip} is probably down, because its owner {} is missing",
+                    name(*node)
+                )),
                 Fate::Ending => Some(format!("{ip} stops when its owner's lease ends")),
-                Fate::Frozen(node) => {
-                    Some(format!("{} still serves {ip}, and no node can take over", name(*node)))
-                }
+                Fate::Frozen(node) => Some(format!(
+                    "{} still serves {ip}, and no node can take over",
+                    name(*node)
+                )),
                 Fate::Leased(node) => Some(format!("{} still serves {ip}", name(*node))),
             })
             .take(super::ITEMS_MAX)
             .collect();
         let headline = match down.len() {
             0 if consequences.is_empty() => "No quorum: the cluster cannot fail over".to_owned(),
-            0 if is_only_cut_off => format!("No quorum at {}: {}", name(self.me), consequences.remove(0)),
+            0 if is_only_cut_off => {
+                format!("No quorum at {}: {}", name(self.me), consequences.remove(0))
+            }
             0 => format!("No quorum: {}", consequences.remove(0)),
             _ => format!("DOWN: no quorum, and nobody serves {}", list(down)),
         };
-        let missing: Vec<_> = self.voters.difference(&self.heard).map(|node| name(*node)).collect();
+        let missing: Vec<_> = self
+            .voters
+            .difference(&self.heard)
+            .map(|node| name(*node))
+            .collect();
         let (all, needed) = (self.voters.len(), self.voters.len() / 2 + 1);
         let title = if missing.is_empty() {
             "The voters respond, but have no leader".to_owned()
@@ -122,8 +139,15 @@ impl QuorumLoss {
             consequences,
             runbook: runbooks::named("no-quorum"),
         };
-        let unserved =
-            ips.filter(|ip| self.fate(state, ip) == Fate::Down).map(|ip| ip.name.clone()).collect();
-        QuorumLossText { headline, problem, unserved, is_only_cut_off }
+        let unserved = ips
+            .filter(|ip| self.fate(state, ip) == Fate::Down)
+            .map(|ip| ip.name.clone())
+            .collect();
+        QuorumLossText {
+            headline,
+            problem,
+            unserved,
+            is_only_cut_off,
+        }
     }
 }

@@ -5,7 +5,11 @@ use crate::feedback::problems::{Cause, Problem};
 /// Returns the runbook of an alarm or another condition, by its name.
 pub(super) fn named(name: &str) -> String {
     // The headings are the names of Prometheus's alerts.
-    let alert = if name == "certificate-ends" { "node-certificate-expires" } else { name };
+    let alert = if name == "certificate-ends" {
+        "node-certificate-expires"
+    } else {
+        name
+    };
     let anchor = format!("twinsite{}", alert.replace('-', ""));
     format!("docs/alarms.md#{anchor}")
 }
@@ -19,7 +23,9 @@ pub(super) fn of(problem: &Problem) -> String {
         Cause::NoCertificate { .. } => "certificate-not-renewed",
         Cause::Upstreams(_) if problem.conditions.is_empty() => "upstream-unhealthy",
         Cause::Upstreams(_) => "site-unhealthy",
-        Cause::NodeFault { why, .. } if why.contains("has ended: renew it") => "certificate-expires",
+        Cause::NodeFault { why, .. } if why.contains("has ended: renew it") => {
+            "certificate-expires"
+        }
         Cause::NodeFault { .. } => "node-unable",
         Cause::Vacant(_) => "not-served",
         Cause::Alarm(alarm) => alarm.as_str(),

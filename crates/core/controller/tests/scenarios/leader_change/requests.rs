@@ -6,7 +6,9 @@ use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use std::time::Duration;
 use twinsite_controller::{AnnouncedView, Forecast, Input, OperatorAction, OperatorRefusal};
-use twinsite_model::{DrillOutcome, MoveKind, MoveTarget, NodeId, Outcome, Profile, Step, StepResult};
+use twinsite_model::{
+    DrillOutcome, MoveKind, MoveTarget, NodeId, Outcome, Profile, Step, StepResult,
+};
 
 const NODES: [NodeId; 5] = [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS];
 const STANDBYS: &[NodeId] = &[GRA_2, SBG_1, SBG_2];
@@ -55,7 +57,10 @@ struct Effects {
 
 fn situations() -> impl Strategy<Value = Situation> {
     let kind = select(vec![MoveKind::Switchover, MoveKind::Failover]);
-    let target = prop_oneof![Just(MoveTarget::Best), select(STANDBYS).prop_map(MoveTarget::Node)];
+    let target = prop_oneof![
+        Just(MoveTarget::Best),
+        select(STANDBYS).prop_map(MoveTarget::Node)
+    ];
     let request = prop_oneof![
         4 => (kind, target).prop_map(|(kind, target)| Request::Move(kind, target)),
         1 => Just(Request::SwitchRedis),
@@ -65,7 +70,11 @@ fn situations() -> impl Strategy<Value = Situation> {
         1 => select(STANDBYS).prop_map(Request::Withdraw),
     ];
 
-    let parts = (request, subsequence(STANDBYS, 0..=2), prop::option::weighted(0.3, select(STANDBYS)));
+    let parts = (
+        request,
+        subsequence(STANDBYS, 0..=2),
+        prop::option::weighted(0.3, select(STANDBYS)),
+    );
     parts.prop_map(|(request, silent, sees_wrong_announcement)| Situation {
         request,
         silent,
@@ -76,7 +85,10 @@ fn situations() -> impl Strategy<Value = Situation> {
 fn elections() -> impl Strategy<Value = Election> {
     // A node that needs nine rounds is silent, also without an election.
     let parts = (-4..6, prop::array::uniform5(0..8_u32));
-    parts.prop_map(|(rounds_after_request, report_delays)| Election { rounds_after_request, report_delays })
+    parts.prop_map(|(rounds_after_request, report_delays)| Election {
+        rounds_after_request,
+        report_delays,
+    })
 }
 
 impl Situation {
@@ -87,11 +99,18 @@ impl Situation {
 
         let action = match self.request.clone() {
             Request::Move(kind, target) => OperatorAction::Move(move_request(kind, target, &[])),
-            Request::SwitchRedis => OperatorAction::SwitchRedis { to: SBG_1, why: "maintenance".to_owned() },
+            Request::SwitchRedis => OperatorAction::SwitchRedis {
+                to: SBG_1,
+                why: "maintenance".to_owned(),
+            },
             Request::BeginDrill => drills::begin(&cluster, WITNESS, DRILL_LENGTH),
             Request::StopDrill { runner } => {
-                cluster.request(drills::begin(&cluster, runner, DRILL_LENGTH)).unwrap();
-                OperatorAction::StopDrill { reason: String::new() }
+                cluster
+                    .request(drills::begin(&cluster, runner, DRILL_LENGTH))
+                    .unwrap();
+                OperatorAction::StopDrill {
+                    reason: String::new(),
+                }
             }
             Request::Remove(node) => OperatorAction::RemoveNode(node),
             Request::Withdraw(node) => withdrawal(node),
@@ -100,7 +119,11 @@ impl Situation {
         if self.sees_wrong_announcement.is_some() {
             let upstream = "gra-meet-1".parse().unwrap();
             let token = cluster.owner().unwrap().token;
-            cluster.announced = vec![AnnouncedView { upstream, address: [192, 0, 2, 99].into(), token }];
+            cluster.announced = vec![AnnouncedView {
+                upstream,
+                address: [192, 0, 2, 99].into(),
+                token,
+            }];
             cluster.announcement_reader = self.sees_wrong_announcement;
         }
         cluster.silent.extend(&self.silent);
@@ -133,7 +156,9 @@ impl Situation {
 
 impl Election {
     fn hold(&self, cluster: &mut Cluster) {
-        let first_reports = self.report_delays.map(|rounds| cluster.now + rounds * ROUND);
+        let first_reports = self
+            .report_delays
+            .map(|rounds| cluster.now + rounds * ROUND);
         cluster.reports_from = NODES.into_iter().zip(first_reports).collect();
         cluster.elect();
     }
@@ -143,12 +168,17 @@ impl Effects {
     fn of(cluster: &Cluster, refusal: Option<OperatorRefusal>) -> Self {
         let state = &cluster.core.state;
         let steps = state.history.iter().flat_map(|operation| &operation.steps);
-        let timed_out = steps.filter(|step| matches!(step.finished, Some((_, StepResult::TimedOut))));
+        let timed_out =
+            steps.filter(|step| matches!(step.finished, Some((_, StepResult::TimedOut))));
 
         Self {
             refusal,
             owner: cluster.owner_node(),
-            moves: state.history.iter().map(|operation| operation.ended.unwrap().1).collect(),
+            moves: state
+                .history
+                .iter()
+                .map(|operation| operation.ended.unwrap().1)
+                .collect(),
             timed_out_steps: timed_out.map(|step| step.step).collect(),
             redis_primary: state.redis.usable().map(|primary| primary.node),
             has_redis_lost_writes: state.redis.moves.iter().any(|change| change.loss.is_some()),
@@ -166,7 +196,11 @@ proptest! {
 }
 
 fn switchover() -> OperatorAction {
-    OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]))
+    OperatorAction::Move(move_request(
+        MoveKind::Switchover,
+        MoveTarget::Node(SBG_1),
+        &[],
+    ))
 }
 
 #[test]
@@ -177,7 +211,10 @@ fn a_held_request_is_refused_before_its_client_gives_up() {
 
     for _ in 0..2 {
         let sent = cluster.now;
-        assert_eq!(cluster.request(switchover()), Err(OperatorRefusal::LeaderYoung));
+        assert_eq!(
+            cluster.request(switchover()),
+            Err(OperatorRefusal::LeaderYoung)
+        );
         assert_eq!(cluster.since(sent), Duration::from_secs(1));
     }
     cluster.request(switchover()).unwrap();
@@ -218,6 +255,9 @@ fn a_new_leader_predicts_nothing_without_reports() {
     assert_eq!(cluster.explain().tolerated_failures, None);
 
     cluster.run(ROUND);
-    assert!(matches!(cluster.explain().failover, Forecast::Possible { .. }));
+    assert!(matches!(
+        cluster.explain().failover,
+        Forecast::Possible { .. }
+    ));
     assert_eq!(cluster.explain().tolerated_failures, Some(2));
 }

@@ -21,12 +21,18 @@ impl Scenario {
         cluster.outside = false;
         let input = cluster.core.begin_term(leader);
         cluster.send(input);
-        Self { cluster, faults: BTreeMap::new() }
+        Self {
+            cluster,
+            faults: BTreeMap::new(),
+        }
     }
 
     fn add_fault(&mut self, nodes: &[NodeId], kind: FaultKind) {
         for node in nodes {
-            self.faults.entry(*node).or_default().insert(kind, "the cause".to_owned());
+            self.faults
+                .entry(*node)
+                .or_default()
+                .insert(kind, "the cause".to_owned());
             self.cluster.silent.insert(*node); // `transfer_within` sends its messages
         }
     }
@@ -43,7 +49,10 @@ impl Scenario {
         let end = cluster.now + time;
         while cluster.now < end {
             for (node, faults) in &self.faults {
-                let report = NodeReport { faults: faults.clone(), ..cluster.report(*node) };
+                let report = NodeReport {
+                    faults: faults.clone(),
+                    ..cluster.report(*node)
+                };
                 cluster.send(Input::Report(Box::new(report)));
                 if let Some(owner) = cluster.owner().filter(|owner| owner.node == *node) {
                     let renewal = cluster.core.renewal(&ip(), &owner);
@@ -67,17 +76,30 @@ impl Scenario {
 fn a_faulty_leader_steps_down_and_names_the_cause() {
     for kind in [FaultKind::Disk, FaultKind::Clock, FaultKind::Descriptors] {
         let mut scenario = Scenario::led_by(SBG_1);
-        assert_eq!(scenario.target_within(6 * SECOND), None, "no node is better placed");
+        assert_eq!(
+            scenario.target_within(6 * SECOND),
+            None,
+            "no node is better placed"
+        );
         scenario.add_fault(&[SBG_1], kind);
         let expected = (SBG_2, "sbg-1 steps down: the cause".to_owned());
-        assert_eq!(scenario.transfer_within(2 * SECOND), Some(expected), "{kind:?}");
+        assert_eq!(
+            scenario.transfer_within(2 * SECOND),
+            Some(expected),
+            "{kind:?}"
+        );
     }
 }
 
 #[test]
 fn other_faults_leave_the_leadership_alone() {
     let mut scenario = Scenario::led_by(SBG_1);
-    for kind in [FaultKind::Ports, FaultKind::Files, FaultKind::PeerLink, FaultKind::Requests] {
+    for kind in [
+        FaultKind::Ports,
+        FaultKind::Files,
+        FaultKind::PeerLink,
+        FaultKind::Requests,
+    ] {
         scenario.add_fault(&[SBG_1], kind);
     }
     assert_eq!(scenario.target_within(12 * SECOND), None);
@@ -89,7 +111,11 @@ fn a_faulty_leader_skips_faulty_and_lagging_voters() {
     scenario.add_fault(&[SBG_1], FaultKind::Disk);
     scenario.add_fault(&[SBG_2], FaultKind::Clock);
     scenario.cluster.deaf.insert(WITNESS);
-    assert_eq!(scenario.target_within(6 * SECOND), Some(GRA_1), "even the owner is better");
+    assert_eq!(
+        scenario.target_within(6 * SECOND),
+        Some(GRA_1),
+        "even the owner is better"
+    );
 }
 
 #[test]
@@ -113,10 +139,16 @@ fn no_failover_is_promised_that_needs_a_blocked_disk() {
     let mut scenario = Scenario::led_by(SBG_1);
     scenario.add_fault(&[GRA_2], FaultKind::Disk);
     scenario.transfer_within(SECOND);
-    assert!(matches!(scenario.cluster.explain().failover, Forecast::Possible { .. }));
+    assert!(matches!(
+        scenario.cluster.explain().failover,
+        Forecast::Possible { .. }
+    ));
     scenario.add_fault(&[WITNESS], FaultKind::Disk);
     scenario.transfer_within(SECOND);
-    assert!(matches!(scenario.cluster.explain().failover, Forecast::Impossible { .. }));
+    assert!(matches!(
+        scenario.cluster.explain().failover,
+        Forecast::Impossible { .. }
+    ));
 }
 
 #[test]
@@ -127,7 +159,11 @@ fn a_faulty_leader_waits_for_a_move_only_briefly() {
     scenario.cluster.unable.extend([GRA_2, SBG_1, SBG_2]);
     scenario.cluster.run(SECOND / 5);
     scenario.add_fault(&[SBG_1], FaultKind::Descriptors);
-    assert_eq!(scenario.target_within(4 * SECOND), None, "a transfer would delay the failover");
+    assert_eq!(
+        scenario.target_within(4 * SECOND),
+        None,
+        "a transfer would delay the failover"
+    );
     assert!(scenario.target_within(3 * SECOND).is_some());
 }
 
@@ -167,11 +203,19 @@ fn a_client_cannot_make_the_leadership_circle() {
     let mut scenario = Scenario::led_by(SBG_1);
     scenario.add_fault(&[SBG_1], FaultKind::Descriptors);
     assert_eq!(scenario.target_within(6 * SECOND), Some(SBG_2));
-    assert_eq!(scenario.target_within(6 * SECOND), Some(SBG_2), "a failed transfer is retried");
+    assert_eq!(
+        scenario.target_within(6 * SECOND),
+        Some(SBG_2),
+        "a failed transfer is retried"
+    );
     // The transfer succeeds, the leadership returns later, and the client fills this node again.
     scenario.cluster.send(Input::LostLeadership);
     scenario.cluster.send(Input::BecameLeader { term: 100 });
     assert_eq!(scenario.target_within(20 * SECOND), None);
     scenario.add_fault(&[SBG_1], FaultKind::Disk);
-    assert_eq!(scenario.target_within(2 * SECOND), Some(SBG_2), "no client causes this fault");
+    assert_eq!(
+        scenario.target_within(2 * SECOND),
+        Some(SBG_2),
+        "no client causes this fault"
+    );
 }

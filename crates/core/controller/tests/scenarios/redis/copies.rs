@@ -24,12 +24,19 @@ const BAD_COPIES: [fn(&mut Cluster); 3] = [
 fn unlinked() -> Cluster {
     let mut cluster = apart();
     cluster.redis.unlinked = true;
-    cluster.run_until("no replica", |cluster| mode(cluster) == Some(RedisMode::Solo));
+    cluster.run_until("no replica", |cluster| {
+        mode(cluster) == Some(RedisMode::Solo)
+    });
     cluster
 }
 
 fn choose(cluster: &mut Cluster, to: NodeId) {
-    cluster.request(OperatorAction::SwitchRedis { to, why: "asked by anna".to_owned() }).unwrap();
+    cluster
+        .request(OperatorAction::SwitchRedis {
+            to,
+            why: "asked by anna".to_owned(),
+        })
+        .unwrap();
     cluster.run_until("the operator's choice", |cluster| is_primary(cluster, to));
 }
 
@@ -39,12 +46,26 @@ fn only_an_operator_replaces_an_unreached_primary_with_a_bad_copy() {
         let mut cluster = unlinked();
         spoil(&mut cluster);
         cluster.redis.unreached.insert((GRA_1, SBG_1));
-        wait_for_alarm(&mut cluster, GRA_1, "stop that primary and discard its data");
+        wait_for_alarm(
+            &mut cluster,
+            GRA_1,
+            "stop that primary and discard its data",
+        );
         assert_eq!(changes(&cluster), 1);
         cluster.redis.dead.insert(SBG_1);
         wait_for_alarm(&mut cluster, GRA_1, "sbg-1 may have the only good copy");
         choose(&mut cluster, GRA_1);
-        assert!(cluster.core.state.redis.moves.back().unwrap().loss.is_some());
+        assert!(
+            cluster
+                .core
+                .state
+                .redis
+                .moves
+                .back()
+                .unwrap()
+                .loss
+                .is_some()
+        );
     }
 }
 
@@ -87,7 +108,12 @@ fn a_takeover_ends_when_its_target_loses_its_data() {
 #[test]
 fn a_planned_switch_that_loses_both_copies_waits_for_an_operator() {
     let mut cluster = managed();
-    cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "planned".to_owned() }).unwrap();
+    cluster
+        .request(OperatorAction::SwitchRedis {
+            to: SBG_1,
+            why: "planned".to_owned(),
+        })
+        .unwrap();
     cluster.redis.unlinked = true;
     cluster.redis.dead.insert(GRA_1);
     cluster.redis.restart(SBG_1, 0);
@@ -148,7 +174,8 @@ fn the_first_primary_waits_for_all_servers_or_an_operator() {
 #[test]
 fn the_forecast_names_a_replica_that_would_not_take_over() {
     let mut cluster = managed();
-    let is_named = |cluster: &mut Cluster| format!("{:?}", cluster.explain()).contains("not in step");
+    let is_named =
+        |cluster: &mut Cluster| format!("{:?}", cluster.explain()).contains("not in step");
     cluster.run(Duration::from_secs(1));
     assert!(!is_named(&mut cluster));
     cluster.redis.unlinked = true;

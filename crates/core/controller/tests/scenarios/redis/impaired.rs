@@ -19,13 +19,20 @@ pub(super) fn is_primary(cluster: &Cluster, node: NodeId) -> bool {
 
 pub(super) fn wait_for_alarm(cluster: &mut Cluster, server: NodeId, text: &str) {
     let names_it = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::RedisImpaired { node, why }) if *node == server && why.contains(text));
-    cluster.run_until_within(text, MINUTE / 2, |cluster| cluster.notices.iter().any(names_it));
+    cluster.run_until_within(text, MINUTE / 2, |cluster| {
+        cluster.notices.iter().any(names_it)
+    });
 }
 
 /// Returns a cluster whose primary is not at the owner's site.
 pub(super) fn apart() -> Cluster {
     let mut cluster = managed();
-    cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
+    cluster
+        .request(OperatorAction::SwitchRedis {
+            to: SBG_1,
+            why: "asked by anna".to_owned(),
+        })
+        .unwrap();
     cluster.run_until("a pair", |cluster| {
         is_primary(cluster, SBG_1) && mode(cluster) == Some(RedisMode::Paired)
     });
@@ -52,7 +59,9 @@ fn a_replica_with_a_full_disk_is_shown_and_never_takes_over() {
     wait_for_alarm(&mut cluster, SBG_1, "cannot write to its disk");
     let switchover = move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);
     cluster.request(OperatorAction::Move(switchover)).unwrap();
-    cluster.run_until("the move", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
+    cluster.run_until("the move", |cluster| {
+        cluster.is_settled() && cluster.owner_node() == Some(SBG_1)
+    });
     cluster.redis.full_disks.insert(GRA_1);
     wait_for_alarm(&mut cluster, GRA_1, "cannot write to its disk");
     assert_eq!(changes(&cluster), 0);
@@ -62,11 +71,17 @@ fn a_replica_with_a_full_disk_is_shown_and_never_takes_over() {
 #[test]
 fn a_switch_to_a_replica_with_a_full_disk_is_refused() {
     let mut cluster = managed();
-    let switch = || OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() };
+    let switch = || OperatorAction::SwitchRedis {
+        to: SBG_1,
+        why: "asked by anna".to_owned(),
+    };
     cluster.redis.full_disks.insert(SBG_1);
     cluster.run(Duration::from_secs(1));
     let refusal = cluster.request(switch()).unwrap_err().to_string();
-    assert!(refusal.contains("sbg-1 cannot become primary now: it cannot write to its disk"), "{refusal}");
+    assert!(
+        refusal.contains("sbg-1 cannot become primary now: it cannot write to its disk"),
+        "{refusal}"
+    );
     cluster.redis.full_disks.clear();
     cluster.run(Duration::from_secs(1));
     cluster.request(switch()).unwrap();
@@ -85,10 +100,17 @@ fn a_primary_that_still_serves_reads_is_not_replaced_with_loss() {
 #[test]
 fn full_memory_raises_an_alarm_and_changes_no_primary() {
     let mut cluster = managed();
-    for (memory, text) in
-        [(RedisMemory::Low, "close to `maxmemory`"), (RedisMemory::Exhausted, "rejects writes; raise")]
-    {
-        cluster.redis.known.get_mut(&GRA_1).unwrap().condition.memory = memory;
+    for (memory, text) in [
+        (RedisMemory::Low, "close to `maxmemory`"),
+        (RedisMemory::Exhausted, "rejects writes; raise"),
+    ] {
+        cluster
+            .redis
+            .known
+            .get_mut(&GRA_1)
+            .unwrap()
+            .condition
+            .memory = memory;
         wait_for_alarm(&mut cluster, GRA_1, text);
     }
     assert_eq!(changes(&cluster), 0);
@@ -97,13 +119,22 @@ fn full_memory_raises_an_alarm_and_changes_no_primary() {
 #[test]
 fn a_primary_that_the_owner_does_not_reach_is_replaced() {
     let mut cluster = apart();
-    cluster.redis.unreached.extend([(GRA_1, SBG_1), (SBG_1, GRA_1)]);
+    cluster
+        .redis
+        .unreached
+        .extend([(GRA_1, SBG_1), (SBG_1, GRA_1)]);
     cluster.redis.unlinked = true;
     let began = cluster.now;
     cluster.run_until("the replica", |cluster| is_primary(cluster, GRA_1));
     let change = cluster.core.state.redis.moves.back().unwrap();
-    assert_eq!(change.why, "the primary is impaired: the endpoint on gra-1 does not reach it");
-    assert!(change.loss.unwrap().last.unwrap() >= cluster.since(began), "{change:?}");
+    assert_eq!(
+        change.why,
+        "the primary is impaired: the endpoint on gra-1 does not reach it"
+    );
+    assert!(
+        change.loss.unwrap().last.unwrap() >= cluster.since(began),
+        "{change:?}"
+    );
     cluster.run(MINUTE / 3);
     assert_eq!(changes(&cluster), 2, "only the owner's view counts");
 }
@@ -111,7 +142,11 @@ fn a_primary_that_the_owner_does_not_reach_is_replaced() {
 #[test]
 fn failed_probes_alone_raise_an_alarm_and_change_no_primary() {
     let cases = [
-        (&[(GRA_1, SBG_1), (GRA_1, GRA_1)][..], true, "gra-1 does not reach it"),
+        (
+            &[(GRA_1, SBG_1), (GRA_1, GRA_1)][..],
+            true,
+            "gra-1 does not reach it",
+        ),
         (&[(SBG_2, SBG_1)], true, "sbg-2 does not reach it"),
         (&[(GRA_1, SBG_1)], false, "gra-1 does not reach it"),
     ];
@@ -127,7 +162,12 @@ fn failed_probes_alone_raise_an_alarm_and_change_no_primary() {
 #[test]
 fn a_pause_blocks_takeovers() {
     let mut cluster = managed();
-    cluster.request(OperatorAction::Pause { duration: Some(MINUTE), reason: "new disk".to_owned() }).unwrap();
+    cluster
+        .request(OperatorAction::Pause {
+            duration: Some(MINUTE),
+            reason: "new disk".to_owned(),
+        })
+        .unwrap();
     cluster.redis.full_disks.insert(GRA_1);
     wait_for_alarm(&mut cluster, GRA_1, "cannot write to its disk");
     assert_eq!(changes(&cluster), 0);
@@ -139,9 +179,14 @@ fn takeovers_back_off_when_the_fault_follows_the_primary() {
     let mut gaps = Vec::new();
     for (from, to) in [(GRA_1, SBG_1), (SBG_1, GRA_1), (GRA_1, SBG_1)] {
         cluster.redis.full_disks = [from].into();
-        gaps.push(cluster.run_until_within("a takeover", 2 * MINUTE, |cluster| is_primary(cluster, to)));
+        gaps.push(
+            cluster.run_until_within("a takeover", 2 * MINUTE, |cluster| is_primary(cluster, to)),
+        );
     }
-    assert!(gaps[0] < MINUTE / 10 && gaps[1] >= MINUTE / 4 && gaps[2] >= MINUTE, "{gaps:?}");
+    assert!(
+        gaps[0] < MINUTE / 10 && gaps[1] >= MINUTE / 4 && gaps[2] >= MINUTE,
+        "{gaps:?}"
+    );
 }
 
 #[test]
@@ -156,7 +201,10 @@ fn the_loss_covers_a_replica_that_is_linked_but_far_behind() {
         }
         cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
         let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
-        assert!((2 * MINUTE..2 * MINUTE + MINUTE / 4).contains(&loss.last.unwrap()), "{loss:?}");
+        assert!(
+            (2 * MINUTE..2 * MINUTE + MINUTE / 4).contains(&loss.last.unwrap()),
+            "{loss:?}"
+        );
     }
 }
 
@@ -164,7 +212,13 @@ fn the_loss_covers_a_replica_that_is_linked_but_far_behind() {
 fn the_loss_is_unknown_without_evidence_of_the_replicas_progress() {
     let mut cluster = managed();
     cluster.redis.dead.insert(GRA_1);
-    cluster.redis.known.get_mut(&SBG_1).unwrap().condition.progress = None;
+    cluster
+        .redis
+        .known
+        .get_mut(&SBG_1)
+        .unwrap()
+        .condition
+        .progress = None;
     cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
     let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
     assert_eq!(loss.to_string(), "an unknown number of writes");

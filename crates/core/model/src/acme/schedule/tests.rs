@@ -70,16 +70,33 @@ fn failures_alternate_challenge_types_and_then_authorities() {
         managed.fail(&acme, "no", None, next.at);
     }
     let (http, alpn) = (ChallengeKind::Http, ChallengeKind::TlsAlpn);
-    assert_eq!(turns, [(false, http), (false, alpn), (true, http), (true, alpn), (false, http)]);
+    assert_eq!(
+        turns,
+        [
+            (false, http),
+            (false, alpn),
+            (true, http),
+            (true, alpn),
+            (false, http)
+        ]
+    );
 }
 
 #[test]
 fn a_rate_limit_holds_even_against_an_operator() {
-    let mut managed = ManagedCertificate { is_requested: true, ..issued(90 * DAY, 0) };
-    managed.rate_limits.insert(LETS_ENCRYPT.to_owned(), START.plus(DAY));
+    let mut managed = ManagedCertificate {
+        is_requested: true,
+        ..issued(90 * DAY, 0)
+    };
+    managed
+        .rate_limits
+        .insert(LETS_ENCRYPT.to_owned(), START.plus(DAY));
     assert_eq!(plan(&managed, &AcmeSpec::default()).at, START.plus(DAY));
     let other = plan(&managed, &with_fallback());
-    assert_eq!((other.at, other.authority.directory.as_str()), (WallTime(0), FALLBACK));
+    assert_eq!(
+        (other.at, other.authority.directory.as_str()),
+        (WallTime(0), FALLBACK)
+    );
 }
 
 #[test]
@@ -88,7 +105,11 @@ fn at_most_five_certificates_are_ordered_in_a_week() {
     for hour in 1..5 {
         managed.is_key_lost = true;
         assert_eq!(plan(&managed, &AcmeSpec::default()).at, WallTime(0));
-        managed.install(certificate(START.plus(hour * HOUR), 90 * DAY), START.plus(hour * HOUR), 0);
+        managed.install(
+            certificate(START.plus(hour * HOUR), 90 * DAY),
+            START.plus(hour * HOUR),
+            0,
+        );
     }
     managed.is_key_lost = true;
     assert_eq!(plan(&managed, &AcmeSpec::default()).at, START.plus(7 * DAY));
@@ -112,14 +133,20 @@ fn the_renewal_follows_a_usable_window_and_stays_there() {
 
 #[test]
 fn another_authority_replaces_its_predecessors_certificate_at_once() {
-    let acme = AcmeSpec { directory: FALLBACK.to_owned(), ..AcmeSpec::default() };
+    let acme = AcmeSpec {
+        directory: FALLBACK.to_owned(),
+        ..AcmeSpec::default()
+    };
     assert_eq!(plan(&issued(90 * DAY, 0), &acme).at, WallTime(0));
 }
 
 #[test]
 fn a_renewal_that_never_starts_needs_attention() {
     let managed = issued(90 * DAY, 0);
-    assert!(!managed.needs_attention(START.plus(67 * DAY)) && managed.needs_attention(START.plus(68 * DAY)));
+    assert!(
+        !managed.needs_attention(START.plus(67 * DAY))
+            && managed.needs_attention(START.plus(68 * DAY))
+    );
 }
 
 #[test]
@@ -132,8 +159,15 @@ fn the_issuer_changes_only_when_unreachable_or_suspect() {
     assert_eq!(choose_issuer(&state, &nodes[..1]), Some(NodeId(1)));
     assert_eq!(choose_issuer(&state, &[]), None);
     let mut failed = ManagedCertificate::default();
-    failed.fail(&AcmeSpec::default(), "no route to host", Some(NodeId(2)), START);
-    state.certificates.insert(HostNames::new(["a.example.org"]), Arc::new(failed));
+    failed.fail(
+        &AcmeSpec::default(),
+        "no route to host",
+        Some(NodeId(2)),
+        START,
+    );
+    state
+        .certificates
+        .insert(HostNames::new(["a.example.org"]), Arc::new(failed));
     assert_eq!(choose_issuer(&state, &nodes), Some(NodeId(3)));
     assert_eq!(choose_issuer(&state, &nodes[1..2]), Some(NodeId(2)));
 }

@@ -12,7 +12,10 @@ fn paused_cluster(ahead: u64) -> Cluster {
     cluster.state.format = Format::FOUNDING;
     cluster.move_to(OperationKind::Placement, 1);
     cluster.wall += 60_000 + ahead;
-    cluster.done(Command::Pause { until: WallTime(cluster.wall + 5_020), reason: String::new() });
+    cluster.done(Command::Pause {
+        until: WallTime(cluster.wall + 5_020),
+        reason: String::new(),
+    });
     cluster
 }
 
@@ -29,7 +32,10 @@ fn a_correction_backwards_keeps_the_pause_and_earlier_records() {
     assert_eq!(events, [Event::ClockCorrected { from, to }]);
     assert_eq!(cluster.state.wall, to);
     assert_eq!(rest_of_pause(&cluster.state), Duration::from_secs(5));
-    assert_eq!(cluster.state.pause.as_ref().unwrap().since, WallTime(to.0 - 10));
+    assert_eq!(
+        cluster.state.pause.as_ref().unwrap().since,
+        WallTime(to.0 - 10)
+    );
     assert_eq!(cluster.state.history, history);
 }
 
@@ -46,7 +52,10 @@ fn a_correction_forwards_keeps_the_pause_and_all_records() {
 #[test]
 fn a_repeated_correction_changes_nothing() {
     let mut cluster = paused_cluster(YEAR);
-    let correction = Command::CorrectClock { after: 0, to: WallTime(100_000) };
+    let correction = Command::CorrectClock {
+        after: 0,
+        to: WallTime(100_000),
+    };
     cluster.done(correction.clone());
     let before = cluster.state.clone();
     assert_eq!(cluster.propose(correction).result, Ok(Effect::Unchanged));
@@ -57,7 +66,12 @@ fn a_repeated_correction_changes_nothing() {
 fn a_correction_needs_its_format() {
     let mut cluster = Cluster::new();
     cluster.state.format = Format::SCALE;
-    let refused = cluster.propose(Command::CorrectClock { after: 0, to: WallTime(5) }).result;
+    let refused = cluster
+        .propose(Command::CorrectClock {
+            after: 0,
+            to: WallTime(5),
+        })
+        .result;
     assert_eq!(refused, Err(Refusal::FormatTooNew(Format::FOUNDING)));
 }
 

@@ -26,15 +26,26 @@ fn with_availability() -> Cluster {
 #[test]
 fn a_new_node_never_gets_the_id_of_a_member() {
     let mut cluster = with_availability();
-    let in_use = Refusal::NodeIdInUse { id: NodeId(1), name: "gra-1".parse().unwrap() };
-    assert_eq!(in_use.to_string(), "id 1 is gra-1: give the new node an id that was never used");
+    let in_use = Refusal::NodeIdInUse {
+        id: NodeId(1),
+        name: "gra-1".parse().unwrap(),
+    };
+    assert_eq!(
+        in_use.to_string(),
+        "id 1 is gra-1: give the new node an id that was never used"
+    );
     cluster.refused(Command::PutNode { node: copied() }, &in_use);
     cluster.refused(changed(&cluster, |spec| spec.nodes[0] = copied()), &in_use);
 
     // Changing a node's address is still allowed, and so is renaming it in a whole specification.
-    let moved = NodeSpec { name: samples::spec().nodes[0].name.clone(), ..copied() };
+    let moved = NodeSpec {
+        name: samples::spec().nodes[0].name.clone(),
+        ..copied()
+    };
     cluster.done(Command::PutNode { node: moved });
-    cluster.done(changed(&cluster, |spec| spec.nodes[0].name = "gra-9".parse().unwrap()));
+    cluster.done(changed(&cluster, |spec| {
+        spec.nodes[0].name = "gra-9".parse().unwrap()
+    }));
 }
 
 #[test]
@@ -55,7 +66,9 @@ fn a_withdrawal_is_idempotent_and_permanent() {
         reason: "x".repeat(1_000),
     };
     let events = cluster.done(withdraw("a1"));
-    assert!(matches!(&events[..], [Event::CertificateWithdrawn { serial, .. }] if serial.as_str() == "a1"));
+    assert!(
+        matches!(&events[..], [Event::CertificateWithdrawn { serial, .. }] if serial.as_str() == "a1")
+    );
     cluster.unchanged(withdraw("a1"));
     let kept = &cluster.state.withdrawn_certificates[&"a1".parse().unwrap()];
     assert_eq!(kept.reason.len(), REASON_LENGTH_MAX);
@@ -64,7 +77,10 @@ fn a_withdrawal_is_idempotent_and_permanent() {
         cluster.done(withdraw(&format!("b{number:x}")));
     }
     cluster.refused(withdraw("c1"), &Refusal::TooManyWithdrawn);
-    assert_eq!(cluster.propose(withdraw("a1")).result, Ok(Effect::Unchanged));
+    assert_eq!(
+        cluster.propose(withdraw("a1")).result,
+        Ok(Effect::Unchanged)
+    );
 
     let mut older = Cluster::new();
     older.refused(withdraw("a1"), &Refusal::FormatTooNew(Format::AVAILABILITY));
@@ -81,32 +97,54 @@ fn a_removed_node_keeps_its_name() {
 }
 
 /// Returns a command that changes the members or their Redis servers. The cluster may refuse it.
-fn member_command(known: &ClusterSpec, step: u64, (kind, pick): (u8, usize)) -> (Command, &'static str) {
+fn member_command(
+    known: &ClusterSpec,
+    step: u64,
+    (kind, pick): (u8, usize),
+) -> (Command, &'static str) {
     let first = samples::spec().nodes;
     let model = &first[pick % first.len()];
-    let member = known.nodes.get(pick % known.nodes.len().max(1)).unwrap_or(model);
+    let member = known
+        .nodes
+        .get(pick % known.nodes.len().max(1))
+        .unwrap_or(model);
     let mut spec = known.clone();
     match kind {
         0 => return (Command::RetireNode { node: member.id }, "admin ada"),
         // A forced recovery removes nodes without validation.
-        1 if known.nodes.len() > 1 => return (Command::RetireNode { node: member.id }, "node sbg-1"),
+        1 if known.nodes.len() > 1 => {
+            return (Command::RetireNode { node: member.id }, "node sbg-1");
+        }
         1 | 2 => {
             return (
-                Command::PutNode { node: NodeSpec { id: NodeId(100 + step), ..model.clone() } },
+                Command::PutNode {
+                    node: NodeSpec {
+                        id: NodeId(100 + step),
+                        ..model.clone()
+                    },
+                },
                 "admin ada",
             );
         }
         3 => {
             let address = SocketAddr::new(member.peer.ip(), 6_380);
-            spec.redis.servers.push(RedisServerSpec { node: member.name.clone(), address });
+            spec.redis.servers.push(RedisServerSpec {
+                node: member.name.clone(),
+                address,
+            });
         }
         4 => drop(spec.redis.servers.pop()),
         _ => spec.policy.failovers_max = u32::try_from(pick % 5).unwrap(),
     }
     // The API validates a specification before it proposes it.
-    let spec =
-        spec::successor_from_json(&spec::to_json(&spec), Some(known)).unwrap_or_else(|_| known.clone());
-    (Command::ApplySpec { spec: Arc::new(spec) }, "admin ada")
+    let spec = spec::successor_from_json(&spec::to_json(&spec), Some(known))
+        .unwrap_or_else(|_| known.clone());
+    (
+        Command::ApplySpec {
+            spec: Arc::new(spec),
+        },
+        "admin ada",
+    )
 }
 
 proptest::proptest! {
@@ -136,40 +174,81 @@ proptest::proptest! {
 fn only_the_cluster_may_leave_a_server_without_its_node() {
     let mut lost = samples::spec();
     let address = "127.0.9.9:6380".parse().unwrap();
-    lost.redis.servers.push(RedisServerSpec { node: "gra-9".parse().unwrap(), address });
+    lost.redis.servers.push(RedisServerSpec {
+        node: "gra-9".parse().unwrap(),
+        address,
+    });
     let text = spec::to_toml(&lost).unwrap();
-    assert!(spec::successor_from_toml(&text, Some(&samples::spec())).is_err(), "a misspelt name");
-    assert_eq!(spec::successor_from_toml(&text, Some(&lost)).unwrap().without_orphans(), samples::spec());
+    assert!(
+        spec::successor_from_toml(&text, Some(&samples::spec())).is_err(),
+        "a misspelt name"
+    );
+    assert_eq!(
+        spec::successor_from_toml(&text, Some(&lost))
+            .unwrap()
+            .without_orphans(),
+        samples::spec()
+    );
 }
 
 #[test]
 fn a_format_needs_only_the_members_that_have_started_if_they_are_a_majority() {
     let raise = |started: &[(u64, Format)], format: Format| {
         let mut cluster = Cluster::new();
-        cluster.state.nodes.retain(|node, _| started.iter().any(|(id, _)| *id == node.0));
+        cluster
+            .state
+            .nodes
+            .retain(|node, _| started.iter().any(|(id, _)| *id == node.0));
         for (node, format_max) in started {
-            cluster.state.nodes.get_mut(&NodeId(*node)).unwrap().format_max = *format_max;
+            cluster
+                .state
+                .nodes
+                .get_mut(&NodeId(*node))
+                .unwrap()
+                .format_max = *format_max;
         }
-        cluster.propose(Command::RaiseFormat { format }).result.is_ok()
+        cluster
+            .propose(Command::RaiseFormat { format })
+            .result
+            .is_ok()
     };
     let (new, old) = (Format::EXCLUSIONS, Format::RECORDS);
     assert!(raise(&[(1, new), (2, new), (3, new)], new));
-    assert!(!raise(&[(1, new), (2, new)], new), "the others are needed for a quorum");
+    assert!(
+        !raise(&[(1, new), (2, new)], new),
+        "the others are needed for a quorum"
+    );
     assert!(!raise(&[(1, new), (2, new), (3, new), (4, old)], new));
-    assert!(!raise(&[(1, new), (2, new), (3, new)], old), "an older program refuses this entry");
+    assert!(
+        !raise(&[(1, new), (2, new), (3, new)], old),
+        "an older program refuses this entry"
+    );
 }
 
 #[test]
 fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
-    let withdraw = Command::WithdrawCertificate { serial: "b7".parse().unwrap(), reason: String::new() };
+    let withdraw = Command::WithdrawCertificate {
+        serial: "b7".parse().unwrap(),
+        reason: String::new(),
+    };
     for command in [withdraw, Command::RetireNode { node: NodeId(4) }] {
         for format in [Format::RECORDS, Format::EXCLUSIONS] {
             let mut cluster = Cluster::new();
             (cluster.state.format, cluster.state.acme) = (format, samples::state_with_acme().acme);
-            cluster.done(Command::RotateTicketKey { secret: crate::TicketSecret::new([1; 32]) });
+            cluster.done(Command::RotateTicketKey {
+                secret: crate::TicketSecret::new([1; 32]),
+            });
             cluster.done(command.clone());
-            let is_exposed = cluster.state.acme.accounts.values().any(|account| account.is_key_exposed);
-            assert_eq!([cluster.state.ticket_keys.is_empty(), is_exposed], [format == Format::EXCLUSIONS; 2]);
+            let is_exposed = cluster
+                .state
+                .acme
+                .accounts
+                .values()
+                .any(|account| account.is_key_exposed);
+            assert_eq!(
+                [cluster.state.ticket_keys.is_empty(), is_exposed],
+                [format == Format::EXCLUSIONS; 2]
+            );
         }
     }
 }

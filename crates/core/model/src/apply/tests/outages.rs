@@ -11,7 +11,15 @@ fn cluster() -> Cluster {
 
 fn record(began: u64, ended: Option<u64>) -> Command {
     let (began, ended, cause) = (WallTime(began), ended.map(WallTime), "a test".to_owned());
-    Command::RecordOutages { outages: vec![Outage { ip: ip(), began, ended, is_lower_bound: false, cause }] }
+    Command::RecordOutages {
+        outages: vec![Outage {
+            ip: ip(),
+            began,
+            ended,
+            is_lower_bound: false,
+            cause,
+        }],
+    }
 }
 
 #[test]
@@ -23,10 +31,22 @@ fn an_outage_is_one_entry_however_often_it_is_recorded() {
     cluster.unchanged(record(150, Some(400)));
     cluster.unchanged(record(100, None));
     cluster.done(record(900, None));
-    let times: Vec<_> = cluster.state.outages.entries.iter().map(|it| (it.began.0, it.ended)).collect();
+    let times: Vec<_> = cluster
+        .state
+        .outages
+        .entries
+        .iter()
+        .map(|it| (it.began.0, it.ended))
+        .collect();
     assert_eq!(times, [(100, Some(WallTime(400))), (900, None)]);
     let availability = cluster.state.outages.availability(&ip(), WallTime(1_000));
-    assert_eq!((availability.window.as_millis(), availability.down.as_millis()), (1_000, 400));
+    assert_eq!(
+        (
+            availability.window.as_millis(),
+            availability.down.as_millis()
+        ),
+        (1_000, 400)
+    );
 }
 
 #[test]
@@ -37,15 +57,23 @@ fn the_availability_covers_only_the_time_whose_outages_are_known() {
     }
     let log = &cluster.state.outages;
     assert_eq!((log.entries.len(), log.since), (OUTAGES_MAX, WallTime(2)));
-    let later = log.availability(&ip(), WallTime(10 * OUTAGES_MAX as u64 + 1).plus(OUTAGES_WINDOW));
-    assert_eq!((later.window, later.down.as_millis(), later.outages), (OUTAGES_WINDOW, 1, 1));
+    let later = log.availability(
+        &ip(),
+        WallTime(10 * OUTAGES_MAX as u64 + 1).plus(OUTAGES_WINDOW),
+    );
+    assert_eq!(
+        (later.window, later.down.as_millis(), later.outages),
+        (OUTAGES_WINDOW, 1, 1)
+    );
 }
 
 #[test]
 fn a_move_has_the_outage_in_which_it_took_place() {
     let mut cluster = cluster();
     let outage = |cluster: &Cluster, id| {
-        let outage = cluster.state.outage_of(cluster.state.operation(id).unwrap());
+        let outage = cluster
+            .state
+            .outage_of(cluster.state.operation(id).unwrap());
         outage.map(|outage| outage.length(WallTime(0)).as_millis())
     };
     let first = cluster.move_to(OperationKind::Placement, 1);
@@ -54,5 +82,8 @@ fn a_move_has_the_outage_in_which_it_took_place() {
     let began = cluster.wall - 50_000;
     let failover = cluster.move_to(OperationKind::Failover, 3);
     cluster.done(record(began, Some(began + 50_100)));
-    assert_eq!([first, planned, failover].map(|id| outage(&cluster, id)), [None, Some(0), Some(50_100)]);
+    assert_eq!(
+        [first, planned, failover].map(|id| outage(&cluster, id)),
+        [None, Some(0), Some(50_100)]
+    );
 }

@@ -35,22 +35,36 @@ struct Draft {
 
 fn draft() -> impl Strategy<Value = Draft> {
     let request = prop_oneof![4 => Just(None), 1 => (0..20_u8).prop_map(Some)];
-    (0..26_u8, 0..2_usize, 1..7_u64, 0..5_usize, 0..6_u64, prop::bool::weighted(0.9), request, any::<bool>())
-        .prop_map(|(what, ip, node, upstream, number, fits, request, by_person)| Draft {
-            what,
-            ip,
-            node,
-            upstream,
-            number,
-            fits,
-            request,
-            by_person,
-        })
+    (
+        0..26_u8,
+        0..2_usize,
+        1..7_u64,
+        0..5_usize,
+        0..6_u64,
+        prop::bool::weighted(0.9),
+        request,
+        any::<bool>(),
+    )
+        .prop_map(
+            |(what, ip, node, upstream, number, fits, request, by_person)| Draft {
+                what,
+                ip,
+                node,
+                upstream,
+                number,
+                fits,
+                request,
+                by_person,
+            },
+        )
 }
 
 /// Drafts in which the commands of the journal are as frequent as all others together.
 fn drafts() -> impl Strategy<Value = Vec<Draft>> {
-    let journal = draft().prop_map(|draft| Draft { what: 7 + draft.what % 8, ..draft });
+    let journal = draft().prop_map(|draft| Draft {
+        what: 7 + draft.what % 8,
+        ..draft
+    });
     vec(prop_oneof![journal, draft()], 1..120)
 }
 
@@ -67,25 +81,48 @@ impl Draft {
         let operation = OperationId(running.map_or(0, |operation| operation.id.0) + off);
         let node = NodeId(self.node);
         let incarnation = Incarnation(
-            state.nodes.get(&node).map_or(1, |recorded| recorded.incarnation.0).wrapping_sub(off),
+            state
+                .nodes
+                .get(&node)
+                .map_or(1, |recorded| recorded.incarnation.0)
+                .wrapping_sub(off),
         );
-        let names = ["gra-meet-1", "gra-meet-2", "sbg-meet-1", "sbg-meet-2", "not-there"];
+        let names = [
+            "gra-meet-1",
+            "gra-meet-2",
+            "sbg-meet-1",
+            "sbg-meet-2",
+            "not-there",
+        ];
         let upstream = samples::upstream(names[self.upstream]);
         let session = state.session_token();
         let token = Token::new(session.generation.0, session.epoch.0.wrapping_sub(off));
         let room = RoomKey([self.number as u8; 16]);
         let current = running.and_then(crate::Operation::current);
-        let step =
-            if self.fits { current.unwrap_or(Step::Announce) } else { Step::ALL[self.number as usize] };
+        let step = if self.fits {
+            current.unwrap_or(Step::Announce)
+        } else {
+            Step::ALL[self.number as usize]
+        };
         match self.what {
-            0 => Command::ApplySpec { spec: Arc::new(self.spec()) },
-            1 => Command::PutNode { node: samples::spec().nodes[(self.node as usize - 1) % 5].clone() },
+            0 => Command::ApplySpec {
+                spec: Arc::new(self.spec()),
+            },
+            1 => Command::PutNode {
+                node: samples::spec().nodes[(self.node as usize - 1) % 5].clone(),
+            },
             2 if self.number == 0 => Command::RetireNode { node },
-            2 => Command::RaiseFormat { format: Format(self.number as u32 % 5) },
+            2 => Command::RaiseFormat {
+                format: Format(self.number as u32 % 5),
+            },
             3 => Command::RecordIncarnation {
                 node,
                 incarnation: Incarnation(self.number),
-                format_max: if self.fits { Format::NEWEST } else { Format::FIRST },
+                format_max: if self.fits {
+                    Format::NEWEST
+                } else {
+                    Format::FIRST
+                },
                 version: String::new(),
             },
             4 => Command::SetVerdicts {
@@ -96,7 +133,11 @@ impl Draft {
                     evidence: vec![String::new(); 20],
                 }],
             },
-            5 => Command::SetDrain { upstream, draining: self.fits, deadline: None },
+            5 => Command::SetDrain {
+                upstream,
+                draining: self.fits,
+                deadline: None,
+            },
             6 => Command::ResetBreaker,
             7 | 8 => Command::BeginOperation {
                 ip,
@@ -111,7 +152,9 @@ impl Draft {
                 reason: Reason::Operator,
                 evidence: Vec::new(),
                 from: if self.fits {
-                    entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner.token)
+                    entry
+                        .and_then(|entry| entry.owner.as_ref())
+                        .map(|owner| owner.token)
                 } else {
                     Some(token)
                 },
@@ -125,10 +168,19 @@ impl Draft {
                 operation,
                 step: [Step::Fence, Step::Announce, Step::Verify][self.number as usize % 3],
             },
-            10 => {
-                Command::FinishStep { ip, operation, step, result: StepResult::Done, detail: String::new() }
-            }
-            11 => Command::CompleteFence { ip, operation, fence: Fence::LeaseEnded, detail: String::new() },
+            10 => Command::FinishStep {
+                ip,
+                operation,
+                step,
+                result: StepResult::Done,
+                detail: String::new(),
+            },
+            11 => Command::CompleteFence {
+                ip,
+                operation,
+                fence: Fence::LeaseEnded,
+                detail: String::new(),
+            },
             12 => Command::Assign { ip, operation },
             13 if self.number < 3 => Command::Retarget {
                 ip,
@@ -137,9 +189,20 @@ impl Draft {
                 target_incarnation: incarnation,
                 detail: String::new(),
             },
-            13 if self.number < 4 => Command::AbortOperation { ip, operation, detail: String::new() },
-            13 | 14 => Command::CloseOperation { ip, operation, outcome: Outcome::Verified },
-            15 => Command::Pause { until: WallTime(self.number * 1_000), reason: String::new() },
+            13 if self.number < 4 => Command::AbortOperation {
+                ip,
+                operation,
+                detail: String::new(),
+            },
+            13 | 14 => Command::CloseOperation {
+                ip,
+                operation,
+                outcome: Outcome::Verified,
+            },
+            15 => Command::Pause {
+                until: WallTime(self.number * 1_000),
+                reason: String::new(),
+            },
             16 => Command::Resume { expired: self.fits },
             17 => Command::RaiseGeneration {
                 generation: Generation(state.generation.0 + self.number % 2),
@@ -149,22 +212,37 @@ impl Draft {
                 by: node,
                 announced: vec![(upstream, [192, 0, 2, self.number as u8].into(), token)],
             },
-            19 | 20 => Command::PinRoom { room, upstream, replace: None, token },
+            19 | 20 => Command::PinRoom {
+                room,
+                upstream,
+                replace: None,
+                token,
+            },
             23 => Command::BeginDrill {
                 name: "a".repeat(if self.fits { 8 } else { 500 }),
                 by: "operator anna".to_owned(),
                 runner: node,
                 incarnation,
-                until: state.wall.plus(Duration::from_millis(self.number * 2_000_000)),
+                until: state
+                    .wall
+                    .plus(Duration::from_millis(self.number * 2_000_000)),
             },
-            24 => Command::StopDrill { drill: drill(state, off), reason: String::new() },
+            24 => Command::StopDrill {
+                drill: drill(state, off),
+                reason: String::new(),
+            },
             25 => Command::EndDrill {
                 drill: drill(state, off),
                 outcome: DrillOutcome::ALL[self.number as usize % 4],
                 summary: "x".repeat(self.number as usize * 4_000),
             },
-            21 => Command::TouchRooms { rooms: vec![room], token },
-            _ => Command::ExpireRooms { before: WallTime(self.number * 10) },
+            21 => Command::TouchRooms {
+                rooms: vec![room],
+                token,
+            },
+            _ => Command::ExpireRooms {
+                before: WallTime(self.number * 10),
+            },
         }
     }
 
@@ -185,8 +263,11 @@ impl Draft {
         Proposal {
             at: WallTime(wall),
             by: if self.by_person { "anna" } else { "controller" }.to_owned(),
-            request: self.request.and_then(|id| crate::RequestId::new(format!("r{id}"))),
-            expected_revision: (!self.fits && self.request.is_some()).then_some(Revision(self.number)),
+            request: self
+                .request
+                .and_then(|id| crate::RequestId::new(format!("r{id}"))),
+            expected_revision: (!self.fits && self.request.is_some())
+                .then_some(Revision(self.number)),
             preconditions: Vec::new(),
             command: self.command(state),
         }
@@ -199,8 +280,13 @@ fn drill(state: &State, off: u64) -> DrillId {
 
 fn started() -> State {
     let mut state = State::default();
-    let first = Command::ApplySpec { spec: Arc::new(samples::spec()) };
-    state.apply(1, &Proposal::by_controller(WallTime(1), first)).result.unwrap();
+    let first = Command::ApplySpec {
+        spec: Arc::new(samples::spec()),
+    };
+    state
+        .apply(1, &Proposal::by_controller(WallTime(1), first))
+        .result
+        .unwrap();
     for node in 1..=5 {
         let incarnation = Command::RecordIncarnation {
             node: NodeId(node),
@@ -208,10 +294,18 @@ fn started() -> State {
             format_max: Format::NEWEST,
             version: String::new(),
         };
-        state.apply(1 + node, &Proposal::by_controller(WallTime(1), incarnation)).result.unwrap();
+        state
+            .apply(1 + node, &Proposal::by_controller(WallTime(1), incarnation))
+            .result
+            .unwrap();
     }
-    let raise = Command::RaiseFormat { format: Format::NEWEST };
-    state.apply(7, &Proposal::by_controller(WallTime(1), raise)).result.unwrap();
+    let raise = Command::RaiseFormat {
+        format: Format::NEWEST,
+    };
+    state
+        .apply(7, &Proposal::by_controller(WallTime(1), raise))
+        .result
+        .unwrap();
     state
 }
 
@@ -226,24 +320,47 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
     assert!(after.retired_nodes.is_superset(&before.retired_nodes));
     if after.revision == before.revision {
         assert!(events.is_empty());
-        assert_eq!(State { wall: before.wall, ..after.clone() }, *before, "no trace without a revision");
+        assert_eq!(
+            State {
+                wall: before.wall,
+                ..after.clone()
+            },
+            *before,
+            "no trace without a revision"
+        );
     }
     // A running drill affects only other drills.
     if let (None, Some(drill)) = (&before.drill, &after.drill) {
-        assert!(before.floating_ips.values().all(|ip| ip.operation.is_none()), "begun during a move");
+        assert!(
+            before
+                .floating_ips
+                .values()
+                .all(|ip| ip.operation.is_none()),
+            "begun during a move"
+        );
         assert!(drill.until > after.wall && drill.until <= after.wall.plus(DRILL_LENGTH_MAX));
         assert_eq!((drill.id.0, drill.since), (after.revision.0, after.wall));
     }
     if let (Some(drill), None) = (&before.drill, &after.drill) {
-        assert_eq!(after.drills.back().map(|record| record.id), Some(drill.id), "no drill ends unrecorded");
+        assert_eq!(
+            after.drills.back().map(|record| record.id),
+            Some(drill.id),
+            "no drill ends unrecorded"
+        );
     }
     if after.format >= Format::AVAILABILITY {
         held_addresses_stay(before, after);
     } else if let (Some(was), Some(is)) = (&before.spec, &after.spec) {
         let same = |ip: &&FloatingIpSpec| {
-            was.floating_ip(&ip.name).is_some_and(|was| (was.address, &was.ports) == (ip.address, &ip.ports))
+            was.floating_ip(&ip.name)
+                .is_some_and(|was| (was.address, &was.ports) == (ip.address, &ip.ports))
         };
-        let coming: Vec<_> = is.floating_ips.iter().filter(|ip| !same(ip)).map(|ip| &ip.name).collect();
+        let coming: Vec<_> = is
+            .floating_ips
+            .iter()
+            .filter(|ip| !same(ip))
+            .map(|ip| &ip.name)
+            .collect();
         for (name, entry) in &before.floating_ips {
             let goes = is.floating_ip(name).is_none() || coming.contains(&name);
             assert!(
@@ -263,11 +380,23 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
         }
         let token_of = |owner: &Option<crate::Owner>| owner.as_ref().map(|owner| owner.token);
         if is.is_some() && token_of(is) != token_of(was) {
-            assert!(matches!(proposal.command, Command::Assign { .. }), "only Assign gives a token");
-            let operation = old.operation.as_ref().expect("a token is given within an operation");
+            assert!(
+                matches!(proposal.command, Command::Assign { .. }),
+                "only Assign gives a token"
+            );
+            let operation = old
+                .operation
+                .as_ref()
+                .expect("a token is given within an operation");
             assert!(operation.fence.is_some(), "never before the fence");
-            assert_eq!(operation.from.as_ref().map(|owner| owner.token), token_of(was));
-            assert!(was.as_ref().is_none_or(|was| was.revoked), "the old owner may still renew");
+            assert_eq!(
+                operation.from.as_ref().map(|owner| owner.token),
+                token_of(was)
+            );
+            assert!(
+                was.as_ref().is_none_or(|was| was.revoked),
+                "the old owner may still renew"
+            );
             assert!(is.as_ref().is_some_and(|is| is.token.epoch > old.epoch));
         }
     }
@@ -277,27 +406,61 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
 fn check_state(state: &State) {
     for entry in state.floating_ips.values() {
         if let Some(owner) = &entry.owner {
-            assert_eq!(owner.token.epoch, entry.epoch, "the owner holds the newest token");
+            assert_eq!(
+                owner.token.epoch, entry.epoch,
+                "the owner holds the newest token"
+            );
             assert!(owner.token.generation <= state.generation);
-            assert!(!owner.revoked || entry.operation.is_some(), "revoked without a cause");
+            assert!(
+                !owner.revoked || entry.operation.is_some(),
+                "revoked without a cause"
+            );
         }
         if let Some(operation) = &entry.operation {
             assert!(operation.ended.is_none());
             assert!(operation.token.is_none() || operation.fence.is_some());
-            let open = operation.steps.iter().filter(|record| record.finished.is_none()).count();
+            let open = operation
+                .steps
+                .iter()
+                .filter(|record| record.finished.is_none())
+                .count();
             assert!(open <= 1, "one step at a time: {operation:?}");
-            assert!(operation.steps.windows(2).all(|pair| pair[0].step < pair[1].step));
+            assert!(
+                operation
+                    .steps
+                    .windows(2)
+                    .all(|pair| pair[0].step < pair[1].step)
+            );
         }
     }
-    assert!(state.history.iter().all(|operation| operation.ended.is_some()));
+    assert!(
+        state
+            .history
+            .iter()
+            .all(|operation| operation.ended.is_some())
+    );
     assert!(state.history.len() <= HISTORY_MAX);
     assert!(state.requests.len() <= REQUESTS_MAX);
     assert!(state.sessions.pins.len() <= EMBEDDED_PINS_MAX);
-    assert!(state.verdicts.values().all(|record| record.evidence.len() <= EVIDENCE_MAX));
+    assert!(
+        state
+            .verdicts
+            .values()
+            .all(|record| record.evidence.len() <= EVIDENCE_MAX)
+    );
     assert!(state.drills.len() <= DRILLS_MAX);
-    assert!(state.drills.iter().all(|drill| drill.summary.len() <= SUMMARY_BYTES_MAX));
+    assert!(
+        state
+            .drills
+            .iter()
+            .all(|drill| drill.summary.len() <= SUMMARY_BYTES_MAX)
+    );
     let spec = state.spec.as_ref().expect("applied first");
-    assert!(spec.nodes.iter().all(|node| !state.retired_nodes.contains(&node.id)));
+    assert!(
+        spec.nodes
+            .iter()
+            .all(|node| !state.retired_nodes.contains(&node.id))
+    );
     assert!(state.nodes.keys().all(|node| spec.node(*node).is_some()));
 }
 
@@ -351,17 +514,34 @@ fn the_drafts_complete_moves() {
 
 /// Checks that an address that may be held stays in force unchanged, and under no other name.
 fn held_addresses_stay(before: &State, after: &State) {
-    let (Some(was), Some(is)) = (&before.spec, &after.spec) else { return };
-    for (name, _) in after.floating_ips.iter().filter(|(_, entry)| entry.may_be_held()) {
+    let (Some(was), Some(is)) = (&before.spec, &after.spec) else {
+        return;
+    };
+    for (name, _) in after
+        .floating_ips
+        .iter()
+        .filter(|(_, entry)| entry.may_be_held())
+    {
         let (old, new) = (was.floating_ip(name), is.floating_ip(name));
         let Some(old) = old else {
             // Removed under an earlier format: its address is not recorded, so no address may be added.
-            let known = |ip: &FloatingIpSpec| was.floating_ips.iter().any(|old| old.address == ip.address);
-            assert!(is.floating_ips.iter().all(known), "{name} is held, and another address comes");
+            let known =
+                |ip: &FloatingIpSpec| was.floating_ips.iter().any(|old| old.address == ip.address);
+            assert!(
+                is.floating_ips.iter().all(known),
+                "{name} is held, and another address comes"
+            );
             continue;
         };
-        assert_eq!(new.map(|new| new.address), Some(old.address), "{name} is held");
+        assert_eq!(
+            new.map(|new| new.address),
+            Some(old.address),
+            "{name} is held"
+        );
         let others = is.floating_ips.iter().filter(|ip| ip.name != *name);
-        assert!(others.into_iter().all(|ip| ip.address != old.address), "{name} is held under another name");
+        assert!(
+            others.into_iter().all(|ip| ip.address != old.address),
+            "{name} is held under another name"
+        );
     }
 }

@@ -9,7 +9,12 @@ use crate::state::{EMBEDDED_PINS_MAX, Pin};
 const ROOM: RoomKey = RoomKey([1; 16]);
 
 fn pin(room: RoomKey, to: &str, replace: Option<&str>, token: Token) -> Command {
-    Command::PinRoom { room, upstream: upstream(to), replace: replace.map(upstream), token }
+    Command::PinRoom {
+        room,
+        upstream: upstream(to),
+        replace: replace.map(upstream),
+        token,
+    }
 }
 
 #[track_caller]
@@ -25,11 +30,21 @@ fn the_first_placement_of_a_room_wins() {
     let mut cluster = Cluster::new();
     let token = cluster.state.session_token();
     let events = cluster.done(pin(ROOM, "gra-meet-1", None, token));
-    assert_eq!(events, [Event::RoomPinned { room: ROOM, upstream: upstream("gra-meet-1"), token }]);
+    assert_eq!(
+        events,
+        [Event::RoomPinned {
+            room: ROOM,
+            upstream: upstream("gra-meet-1"),
+            token
+        }]
+    );
     let before = cluster.state.clone();
     let second = place(&mut cluster, pin(ROOM, "sbg-meet-1", None, token));
     assert_eq!(second.upstream, upstream("gra-meet-1"));
-    assert_eq!(cluster.state.revision, before.revision, "a query has no effect");
+    assert_eq!(
+        cluster.state.revision, before.revision,
+        "a query has no effect"
+    );
     assert_eq!(cluster.state.sessions, before.sessions);
 }
 
@@ -38,12 +53,21 @@ fn replacing_a_pin_requires_its_current_upstream() {
     let mut cluster = Cluster::new();
     let token = cluster.state.session_token();
     place(&mut cluster, pin(ROOM, "gra-meet-1", None, token));
-    let wrong = place(&mut cluster, pin(ROOM, "sbg-meet-1", Some("gra-meet-2"), token));
+    let wrong = place(
+        &mut cluster,
+        pin(ROOM, "sbg-meet-1", Some("gra-meet-2"), token),
+    );
     assert_eq!(wrong.upstream, upstream("gra-meet-1"));
-    let right = place(&mut cluster, pin(ROOM, "sbg-meet-1", Some("gra-meet-1"), token));
+    let right = place(
+        &mut cluster,
+        pin(ROOM, "sbg-meet-1", Some("gra-meet-1"), token),
+    );
     assert_eq!(right.upstream, upstream("sbg-meet-1"));
     let unknown = upstream("nope");
-    cluster.refused(pin(ROOM, "nope", None, token), &Refusal::UnknownUpstream(unknown));
+    cluster.refused(
+        pin(ROOM, "nope", None, token),
+        &Refusal::UnknownUpstream(unknown),
+    );
 }
 
 /// A node uses the revision to distinguish replicated placements from local ones made in the meantime.
@@ -56,10 +80,19 @@ fn a_room_remembers_the_revision_that_placed_it_there() {
     cluster.state.format = Format::PLACES;
     let same = place(&mut cluster, pin(ROOM, "gra-meet-2", None, token));
     assert_eq!(same.placed, None);
-    let moved = place(&mut cluster, pin(ROOM, "gra-meet-2", Some("gra-meet-1"), token));
+    let moved = place(
+        &mut cluster,
+        pin(ROOM, "gra-meet-2", Some("gra-meet-1"), token),
+    );
     assert_eq!(moved.placed, Some(cluster.state.revision));
-    cluster.done(Command::TouchRooms { rooms: vec![ROOM], token });
-    assert_eq!(cluster.state.sessions.pins[&ROOM].placed, moved.placed, "confirmed where it is");
+    cluster.done(Command::TouchRooms {
+        rooms: vec![ROOM],
+        token,
+    });
+    assert_eq!(
+        cluster.state.sessions.pins[&ROOM].placed, moved.placed,
+        "confirmed where it is"
+    );
 }
 
 #[test]
@@ -72,8 +105,17 @@ fn a_writer_that_missed_a_change_of_owner_is_refused() {
     let stale = Refusal::StaleToken { given, seen };
     cluster.refused(pin(ROOM, "sbg-meet-1", Some("gra-meet-1"), given), &stale);
     cluster.refused(pin(RoomKey([2; 16]), "sbg-meet-1", None, given), &stale);
-    cluster.refused(Command::TouchRooms { rooms: vec![ROOM], token: given }, &stale);
-    cluster.done(Command::TouchRooms { rooms: vec![ROOM], token: seen });
+    cluster.refused(
+        Command::TouchRooms {
+            rooms: vec![ROOM],
+            token: given,
+        },
+        &stale,
+    );
+    cluster.done(Command::TouchRooms {
+        rooms: vec![ROOM],
+        token: seen,
+    });
     assert_eq!(cluster.state.sessions.token, seen);
 }
 
@@ -82,9 +124,15 @@ fn a_writer_that_missed_a_change_of_owner_is_refused() {
 fn a_token_from_the_future_is_not_kept() {
     let mut cluster = Cluster::new();
     let real = cluster.state.session_token();
-    place(&mut cluster, pin(ROOM, "gra-meet-1", None, Token::new(9, 9)));
+    place(
+        &mut cluster,
+        pin(ROOM, "gra-meet-1", None, Token::new(9, 9)),
+    );
     assert_eq!(cluster.state.sessions.token, real);
-    place(&mut cluster, pin(RoomKey([2; 16]), "gra-meet-1", None, real));
+    place(
+        &mut cluster,
+        pin(RoomKey([2; 16]), "gra-meet-1", None, real),
+    );
 }
 
 #[test]
@@ -94,10 +142,16 @@ fn unused_rooms_expire() {
     let other = RoomKey([2; 16]);
     place(&mut cluster, pin(ROOM, "gra-meet-1", None, token));
     place(&mut cluster, pin(other, "gra-meet-2", None, token));
-    cluster.done(Command::TouchRooms { rooms: vec![other, RoomKey([3; 16])], token });
+    cluster.done(Command::TouchRooms {
+        rooms: vec![other, RoomKey([3; 16])],
+        token,
+    });
     let touched = cluster.state.sessions.pins[&other].touched;
     assert_eq!(touched, WallTime(cluster.wall));
-    cluster.unchanged(Command::TouchRooms { rooms: vec![RoomKey([3; 16])], token });
+    cluster.unchanged(Command::TouchRooms {
+        rooms: vec![RoomKey([3; 16])],
+        token,
+    });
     let events = cluster.done(Command::ExpireRooms { before: touched });
     assert_eq!(events, [Event::RoomsExpired { count: 1 }]);
     assert!(cluster.state.sessions.pins.keys().eq([&other]));
@@ -118,6 +172,13 @@ fn the_store_is_bounded() {
     }
     let full = pin(room(EMBEDDED_PINS_MAX), "gra-meet-1", None, token);
     assert_eq!(cluster.propose(full).result, Err(Refusal::SessionsFull));
-    let replaced = place(&mut cluster, pin(room(0), "gra-meet-2", Some("gra-meet-1"), token));
-    assert_eq!(replaced.upstream, upstream("gra-meet-2"), "a room that has a place may still change it");
+    let replaced = place(
+        &mut cluster,
+        pin(room(0), "gra-meet-2", Some("gra-meet-1"), token),
+    );
+    assert_eq!(
+        replaced.upstream,
+        upstream("gra-meet-2"),
+        "a room that has a place may still change it"
+    );
 }

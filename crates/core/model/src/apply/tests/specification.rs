@@ -1,8 +1,8 @@
 //! Changes to the specification on a running cluster.
 
 use super::{
-    Cluster, Command, Effect, Format, NodeId, OperationKind, Proposal, Refusal, WallTime, abort, begin,
-    fence, ip, record_incarnation, samples,
+    Cluster, Command, Effect, Format, NodeId, OperationKind, Proposal, Refusal, WallTime, abort,
+    begin, fence, ip, record_incarnation, samples,
 };
 use crate::encoding::{decode_state, encode_state};
 use crate::spec::{ClusterSpec, HumanDuration, NodeKind};
@@ -16,7 +16,9 @@ use std::time::Duration;
 pub(super) fn changed(cluster: &Cluster, change: impl FnOnce(&mut ClusterSpec)) -> Command {
     let mut spec = ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
     change(&mut spec);
-    Command::ApplySpec { spec: Arc::new(spec) }
+    Command::ApplySpec {
+        spec: Arc::new(spec),
+    }
 }
 
 fn rename(spec: &mut ClusterSpec) {
@@ -28,18 +30,29 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let held = Refusal::FloatingIpHeld(ip());
-    assert!(held.to_string().contains("apply a specification without it first"));
+    assert!(
+        held.to_string()
+            .contains("apply a specification without it first")
+    );
     cluster.refused(changed(&cluster, rename), &held);
     let other = "127.0.0.99".parse().unwrap();
-    cluster.refused(changed(&cluster, |spec| spec.floating_ips[0].address = other), &held);
-    cluster.refused(changed(&cluster, |spec| spec.floating_ips[0].ports = vec![9_090]), &held);
+    cluster.refused(
+        changed(&cluster, |spec| spec.floating_ips[0].address = other),
+        &held,
+    );
+    cluster.refused(
+        changed(&cluster, |spec| spec.floating_ips[0].ports = vec![9_090]),
+        &held,
+    );
     // The other floating IP has no owner, but the address is not free.
     let give_away = |spec: &mut ClusterSpec| {
         let gone = spec.floating_ips.remove(0);
         spec.floating_ips[0].address = gone.address;
     };
     cluster.refused(changed(&cluster, give_away), &held);
-    cluster.done(changed(&cluster, |spec| spec.floating_ips[0].failback = crate::spec::Failback::Never));
+    cluster.done(changed(&cluster, |spec| {
+        spec.floating_ips[0].failback = crate::spec::Failback::Never
+    }));
 }
 
 #[test]
@@ -50,14 +63,21 @@ fn a_released_address_can_return_under_another_name() {
     cluster.done(changed(&cluster, |spec| drop(spec.floating_ips.remove(0))));
     let mut renamed = removed.clone();
     renamed.name = "renamed".parse().unwrap();
-    let with_renamed = |cluster: &Cluster| changed(cluster, |spec| spec.floating_ips.push(renamed.clone()));
+    let with_renamed =
+        |cluster: &Cluster| changed(cluster, |spec| spec.floating_ips.push(renamed.clone()));
     cluster.refused(with_renamed(&cluster), &Refusal::FloatingIpHeld(ip()));
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
     let operation = cluster.begin(OperationKind::Placement, 1);
     assert!(cluster.owner().unwrap().revoked);
     cluster.refused(with_renamed(&cluster), &Refusal::FloatingIpHeld(ip()));
     let back = changed(&cluster, |spec| spec.floating_ips.push(removed));
-    cluster.refused(back, &Refusal::FloatingIpMoving { ip: ip(), operation });
+    cluster.refused(
+        back,
+        &Refusal::FloatingIpMoving {
+            ip: ip(),
+            operation,
+        },
+    );
     cluster.done(fence(operation));
     cluster.done(abort(operation));
     cluster.done(with_renamed(&cluster));
@@ -67,8 +87,14 @@ fn a_released_address_can_return_under_another_name() {
 fn an_address_that_is_being_moved_stays_in_the_specification() {
     let mut cluster = Cluster::new();
     let operation = cluster.begin(OperationKind::Placement, 1);
-    let moving = Refusal::FloatingIpMoving { ip: ip(), operation };
-    cluster.refused(changed(&cluster, |spec| drop(spec.floating_ips.remove(0))), &moving);
+    let moving = Refusal::FloatingIpMoving {
+        ip: ip(),
+        operation,
+    };
+    cluster.refused(
+        changed(&cluster, |spec| drop(spec.floating_ips.remove(0))),
+        &moving,
+    );
     cluster.refused(changed(&cluster, rename), &moving);
     cluster.done(abort(operation));
     cluster.done(changed(&cluster, rename));
@@ -94,15 +120,26 @@ fn invalid_member_changes_are_refused() {
         Command::PutNode { node }
     };
     let wrong: [(&str, Command); 4] = [
-        ("no site `nowhere`", node(&|node| node.site = "nowhere".parse().unwrap())),
-        ("already used", node(&|node| node.peer = samples::spec().nodes[0].peer)),
-        ("stands for every address", node(&|node| node.http = vec!["0.0.0.0:8080".parse().unwrap()])),
+        (
+            "no site `nowhere`",
+            node(&|node| node.site = "nowhere".parse().unwrap()),
+        ),
+        (
+            "already used",
+            node(&|node| node.peer = samples::spec().nodes[0].peer),
+        ),
+        (
+            "stands for every address",
+            node(&|node| node.http = vec!["0.0.0.0:8080".parse().unwrap()]),
+        ),
         ("already used", node(&|node| node.id = NodeId(9))),
     ];
     for (problem, command) in wrong {
         let before = cluster.state.revision;
         let result = cluster.propose(command).result;
-        let Err(refusal @ Refusal::SpecInvalid(_)) = &result else { panic!("{problem}: {result:?}") };
+        let Err(refusal @ Refusal::SpecInvalid(_)) = &result else {
+            panic!("{problem}: {result:?}")
+        };
         assert!(refusal.to_string().contains(problem), "{refusal}");
         assert_eq!(cluster.state.revision, before);
     }
@@ -120,8 +157,14 @@ fn only_a_recovery_removes_the_last_possible_owner() {
     }
     let last = Command::RetireNode { node: NodeId(4) };
     let result = cluster.propose(last.clone()).result;
-    assert!(matches!(&result, Err(Refusal::SpecInvalid(_))), "{result:?}");
-    let lost = Proposal { by: "node wit-1".to_owned(), ..Proposal::by_controller(WallTime(9_000), last) };
+    assert!(
+        matches!(&result, Err(Refusal::SpecInvalid(_))),
+        "{result:?}"
+    );
+    let lost = Proposal {
+        by: "node wit-1".to_owned(),
+        ..Proposal::by_controller(WallTime(9_000), last)
+    };
     assert_eq!(cluster.apply(&lost).result, Ok(Effect::Done));
 }
 
@@ -132,20 +175,28 @@ fn longer_leases_are_forgotten_only_under_the_specification_that_the_leader_saw(
     let set_lease = |cluster: &mut Cluster, ms| {
         let lease = Some(HumanDuration(Duration::from_millis(ms)));
         cluster.done(changed(cluster, |spec| spec.timing.lease = lease));
-        Command::ForgetLongerLeases { spec_changed: cluster.state.spec_changed() }
+        Command::ForgetLongerLeases {
+            spec_changed: cluster.state.spec_changed(),
+        }
     };
     let [_, outdated, _, current] = [5_000, 400, 4_000, 400].map(|ms| set_lease(&mut cluster, ms));
     assert_eq!(cluster.propose(outdated).result, Ok(Effect::Unchanged));
     assert_eq!(cluster.state.lease_bound().lease, Duration::from_secs(5));
     assert_eq!(cluster.propose(current).result, Ok(Effect::Done));
-    assert_eq!(cluster.state.lease_bound().lease, Duration::from_millis(400));
+    assert_eq!(
+        cluster.state.lease_bound().lease,
+        Duration::from_millis(400)
+    );
 }
 
 #[test]
 fn the_longest_lease_outlives_the_specification_that_had_it() {
     let mut cluster = Cluster::new();
-    let lease =
-        |ms| move |spec: &mut ClusterSpec| spec.timing.lease = Some(HumanDuration(Duration::from_millis(ms)));
+    let lease = |ms| {
+        move |spec: &mut ClusterSpec| {
+            spec.timing.lease = Some(HumanDuration(Duration::from_millis(ms)))
+        }
+    };
     cluster.done(changed(&cluster, lease(5_000)));
     let long = LeaseBound::of(&cluster.state.spec.as_ref().unwrap().timing());
     cluster.done(changed(&cluster, lease(400)));
@@ -164,15 +215,25 @@ fn the_longest_lease_outlives_the_specification_that_had_it() {
 fn a_node_with_an_older_format_is_refused() {
     let mut cluster = Cluster::new();
     cluster.state.format = Format(2);
-    let refusal = Refusal::FormatTooOld { node: NodeId(1), reads: Format(1), used: Format(2) };
-    assert_eq!(refusal.to_string(), "node 1 reads format 1 at most, and the cluster uses 2: upgrade it");
+    let refusal = Refusal::FormatTooOld {
+        node: NodeId(1),
+        reads: Format(1),
+        used: Format(2),
+    };
+    assert_eq!(
+        refusal.to_string(),
+        "node 1 reads format 1 at most, and the cluster uses 2: upgrade it"
+    );
     cluster.refused(record_incarnation(1, 11), &refusal);
 }
 
 #[test]
 fn pause_and_drain_deadlines_are_bounded() {
     let mut cluster = Cluster::new();
-    let pause = |until| Command::Pause { until, reason: "update".to_owned() };
+    let pause = |until| Command::Pause {
+        until,
+        reason: "update".to_owned(),
+    };
     let drain = |deadline| Command::SetDrain {
         upstream: samples::upstream("gra-meet-1"),
         draining: true,
@@ -195,18 +256,35 @@ fn session_writers_do_not_advance_the_state_clock() {
     let (room, token) = (crate::ids::RoomKey([1; 16]), cluster.state.session_token());
     let upstream = samples::upstream("gra-meet-1");
     let commands = [
-        Command::PinRoom { room, upstream, replace: None, token },
-        Command::TouchRooms { rooms: vec![room], token },
-        Command::ExpireRooms { before: WallTime(0) },
+        Command::PinRoom {
+            room,
+            upstream,
+            replace: None,
+            token,
+        },
+        Command::TouchRooms {
+            rooms: vec![room],
+            token,
+        },
+        Command::ExpireRooms {
+            before: WallTime(0),
+        },
     ];
     for command in commands {
-        let proposal =
-            Proposal { by: "node gra-2".to_owned(), ..Proposal::by_controller(wrong, command.clone()) };
+        let proposal = Proposal {
+            by: "node gra-2".to_owned(),
+            ..Proposal::by_controller(wrong, command.clone())
+        };
         assert!(cluster.apply(&proposal).result.is_ok());
         assert_eq!(cluster.state.wall, at, "{command:?}");
     }
     assert_eq!(cluster.state.sessions.pins[&room].touched, at);
-    let by_leader = Proposal::by_controller(at.plus(AHEAD_MAX), Command::ExpireRooms { before: WallTime(0) });
+    let by_leader = Proposal::by_controller(
+        at.plus(AHEAD_MAX),
+        Command::ExpireRooms {
+            before: WallTime(0),
+        },
+    );
     cluster.apply(&by_leader);
     assert_eq!(cluster.state.wall, at.plus(AHEAD_MAX));
 }
@@ -216,8 +294,15 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let from = cluster.owner().map(|owner| owner.token);
-    let Command::BeginOperation { ip, kind, evidence, target, target_incarnation, overrides, .. } =
-        begin(OperationKind::Failover, from, 2)
+    let Command::BeginOperation {
+        ip,
+        kind,
+        evidence,
+        target,
+        target_incarnation,
+        overrides,
+        ..
+    } = begin(OperationKind::Failover, from, 2)
     else {
         unreachable!()
     };
@@ -232,9 +317,16 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
         detection: Duration::ZERO,
         overrides: overrides.clone(),
     };
-    for (reason, counted) in [(crate::Reason::OwnerStopped, 0), (crate::Reason::OwnerReleased, 1)] {
+    for (reason, counted) in [
+        (crate::Reason::OwnerStopped, 0),
+        (crate::Reason::OwnerReleased, 1),
+    ] {
         cluster.done(by(reason));
-        assert_eq!(cluster.state.automatic_failovers.len(), counted, "{reason:?}");
+        assert_eq!(
+            cluster.state.automatic_failovers.len(),
+            counted,
+            "{reason:?}"
+        );
         let operation = cluster.running().unwrap().id;
         cluster.done(abort(operation));
     }
@@ -253,16 +345,32 @@ fn the_specification_history_is_kept_and_bounded() {
     let applied_at = cluster.state.spec_revision;
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
     let kept = cluster.state.earlier_specs.back().unwrap();
-    assert_eq!((&kept.spec, kept.revision, &*kept.replaced_by), (&first, applied_at, "controller"));
+    assert_eq!(
+        (&kept.spec, kept.revision, &*kept.replaced_by),
+        (&first, applied_at, "controller")
+    );
     for number in 0..2 * u32::try_from(EARLIER_SPECS_MAX).unwrap() {
-        cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 100 + number));
+        cluster.done(changed(&cluster, |spec| {
+            spec.policy.failovers_max = 100 + number
+        }));
     }
     assert_eq!(cluster.state.earlier_specs.len(), EARLIER_SPECS_MAX);
-    assert!(cluster.state.earlier_specs.iter().is_sorted_by_key(|earlier| earlier.revision));
-    assert_eq!(decode_state(&encode_state(&cluster.state)).unwrap(), cluster.state);
+    assert!(
+        cluster
+            .state
+            .earlier_specs
+            .iter()
+            .is_sorted_by_key(|earlier| earlier.revision)
+    );
+    assert_eq!(
+        decode_state(&encode_state(&cluster.state)).unwrap(),
+        cluster.state
+    );
     // A rollback is an ordinary change.
     let oldest = Arc::clone(&cluster.state.earlier_specs.front().unwrap().spec);
-    cluster.done(Command::ApplySpec { spec: Arc::clone(&oldest) });
+    cluster.done(Command::ApplySpec {
+        spec: Arc::clone(&oldest),
+    });
     assert_eq!(cluster.state.spec.as_ref(), Some(&oldest));
 }
 
@@ -271,12 +379,17 @@ fn the_specification_history_is_bounded_in_bytes() {
     let mut cluster = with_newest_format();
     for number in 0..20_u32 {
         cluster.done(changed(&cluster, |spec| {
-            spec.routes[0].hosts =
-                (0..4_000_u32).map(|host| format!("host-{number}-{host}.example.org")).collect();
+            spec.routes[0].hosts = (0..4_000_u32)
+                .map(|host| format!("host-{number}-{host}.example.org"))
+                .collect();
         }));
     }
-    let bytes: usize =
-        cluster.state.earlier_specs.iter().map(|earlier| crate::spec::to_json(&*earlier.spec).len()).sum();
+    let bytes: usize = cluster
+        .state
+        .earlier_specs
+        .iter()
+        .map(|earlier| crate::spec::to_json(&*earlier.spec).len())
+        .sum();
     assert!(bytes <= EARLIER_SPECS_BYTES_MAX, "{bytes}");
     assert!((2..20).contains(&cluster.state.earlier_specs.len()));
 }
@@ -287,7 +400,9 @@ fn the_last_specification_is_kept_at_any_size() {
         let mut cluster = Cluster::new();
         cluster.state.format = format;
         cluster.done(changed(&cluster, |spec| {
-            spec.routes[0].hosts = (0..50_000).map(|host| format!("host-{host}.example.org")).collect();
+            spec.routes[0].hosts = (0..50_000)
+                .map(|host| format!("host-{host}.example.org"))
+                .collect();
         }));
         cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
         assert_eq!(cluster.state.earlier_specs.len(), kept);
@@ -301,16 +416,20 @@ fn more_than_a_hundred_nodes_need_the_format_that_allows_them() {
     let with_nodes = |cluster: &Cluster, count: usize| {
         changed(cluster, |spec| {
             let first = spec.nodes[0].clone();
-            spec.nodes.extend((spec.nodes.len()..count).map(|n| crate::spec::NodeSpec {
-                id: NodeId(n as u64 + 1),
-                name: format!("edge-{n}").parse().unwrap(),
-                kind: NodeKind::Edge,
-                ..first.clone()
-            }));
+            spec.nodes
+                .extend((spec.nodes.len()..count).map(|n| crate::spec::NodeSpec {
+                    id: NodeId(n as u64 + 1),
+                    name: format!("edge-{n}").parse().unwrap(),
+                    kind: NodeKind::Edge,
+                    ..first.clone()
+                }));
         })
     };
     cluster.done(with_nodes(&cluster, 100));
-    cluster.refused(with_nodes(&cluster, 101), &Refusal::FormatTooNew(Format::SCALE));
+    cluster.refused(
+        with_nodes(&cluster, 101),
+        &Refusal::FormatTooNew(Format::SCALE),
+    );
     cluster.state.format = Format::SCALE;
     cluster.done(with_nodes(&cluster, 101));
 }
@@ -326,7 +445,9 @@ fn an_older_format_keeps_no_specification_history() {
 fn ticket_keys_rotate_only_when_due() {
     let mut cluster = with_newest_format();
     let secret = |byte: u8| TicketSecret::new([byte; 32]);
-    let rotate = |byte: u8| Command::RotateTicketKey { secret: secret(byte) };
+    let rotate = |byte: u8| Command::RotateTicketKey {
+        secret: secret(byte),
+    };
     cluster.done(rotate(1));
     cluster.unchanged(rotate(2));
     for byte in 3..8 {
@@ -334,7 +455,15 @@ fn ticket_keys_rotate_only_when_due() {
         cluster.done(rotate(byte));
         cluster.unchanged(rotate(byte));
     }
-    let kept: Vec<_> = cluster.state.ticket_keys.iter().map(|key| key.secret.clone()).collect();
+    let kept: Vec<_> = cluster
+        .state
+        .ticket_keys
+        .iter()
+        .map(|key| key.secret.clone())
+        .collect();
     assert_eq!(kept, [secret(5), secret(6), secret(7)]);
-    assert_eq!(decode_state(&encode_state(&cluster.state)).unwrap(), cluster.state);
+    assert_eq!(
+        decode_state(&encode_state(&cluster.state)).unwrap(),
+        cluster.state
+    );
 }

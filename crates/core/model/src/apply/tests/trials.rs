@@ -11,7 +11,10 @@ fn with_rise(rise: u32) -> Arc<ClusterSpec> {
 }
 
 fn try_spec(spec: Arc<ClusterSpec>) -> Command {
-    Command::TrySpec { spec, duration: Duration::from_mins(1) }
+    Command::TrySpec {
+        spec,
+        duration: Duration::from_mins(1),
+    }
 }
 
 /// Returns a cluster with a running trial, and the command that undoes it.
@@ -19,12 +22,18 @@ fn on_trial() -> (Cluster, Command) {
     let mut cluster = Cluster::new();
     cluster.state.format = Format::NEWEST;
     cluster.done(try_spec(with_rise(7)));
-    let undo = Command::EndTrial { trial: cluster.state.revision, failure: Some("it is down".to_owned()) };
+    let undo = Command::EndTrial {
+        trial: cluster.state.revision,
+        failure: Some("it is down".to_owned()),
+    };
     (cluster, undo)
 }
 
 fn result(cluster: &Cluster) -> (Option<TrialOutcome>, u32) {
-    (cluster.state.trial.as_ref().unwrap().outcome, cluster.state.spec.as_ref().unwrap().health.rise)
+    (
+        cluster.state.trial.as_ref().unwrap().outcome,
+        cluster.state.spec.as_ref().unwrap().health.rise,
+    )
 }
 
 #[test]
@@ -32,7 +41,10 @@ fn a_failed_trial_is_undone_once() {
     let (mut cluster, undo) = on_trial();
     cluster.done(undo.clone());
     cluster.unchanged(undo);
-    assert_eq!(result(&cluster), (Some(TrialOutcome::Undone), samples::spec().health.rise));
+    assert_eq!(
+        result(&cluster),
+        (Some(TrialOutcome::Undone), samples::spec().health.rise)
+    );
 }
 
 #[test]

@@ -15,23 +15,61 @@ fn path(format: u32) -> PathBuf {
 }
 
 fn stored(format: u32) -> Option<BTreeSet<String>> {
-    Some(fs::read_to_string(path(format)).ok()?.lines().map(str::to_owned).collect())
+    Some(
+        fs::read_to_string(path(format))
+            .ok()?
+            .lines()
+            .map(str::to_owned)
+            .collect(),
+    )
 }
 
 /// Adds the keys and the fixed values of a schema. `within` has the enclosing types, because a type may contain itself.
-fn add_keys(root: &Value, schema: &Value, key: &str, within: &[&str], names: &mut BTreeSet<String>) {
+fn add_keys(
+    root: &Value,
+    schema: &Value,
+    key: &str,
+    within: &[&str],
+    names: &mut BTreeSet<String>,
+) {
     let list = |name: &str| schema[name].as_array().into_iter().flatten();
-    if let Some(target) = schema["$ref"].as_str().filter(|target| !within.contains(target)) {
-        add_keys(root, root.pointer(&target[1..]).unwrap(), key, &[within, &[target]].concat(), names);
+    if let Some(target) = schema["$ref"]
+        .as_str()
+        .filter(|target| !within.contains(target))
+    {
+        add_keys(
+            root,
+            root.pointer(&target[1..]).unwrap(),
+            key,
+            &[within, &[target]].concat(),
+            names,
+        );
     }
-    for part in ["oneOf", "anyOf", "allOf"].into_iter().flat_map(list).chain(schema.get("items")) {
+    for part in ["oneOf", "anyOf", "allOf"]
+        .into_iter()
+        .flat_map(list)
+        .chain(schema.get("items"))
+    {
         add_keys(root, part, key, within, names);
     }
-    let values = list("enum").chain(schema.get("const")).filter_map(Value::as_str);
+    let values = list("enum")
+        .chain(schema.get("const"))
+        .filter_map(Value::as_str);
     names.extend(values.map(|value| format!("{key}={value}")));
-    let named = schema["properties"].as_object().into_iter().flatten().map(|(name, it)| (name.as_str(), it));
-    let patterns = schema["patternProperties"].as_object().into_iter().flat_map(|all| all.values());
-    let free = patterns.chain(schema.get("additionalProperties").filter(|it| it.is_object()));
+    let named = schema["properties"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, it)| (name.as_str(), it));
+    let patterns = schema["patternProperties"]
+        .as_object()
+        .into_iter()
+        .flat_map(|all| all.values());
+    let free = patterns.chain(
+        schema
+            .get("additionalProperties")
+            .filter(|it| it.is_object()),
+    );
     for (name, part) in named.chain(free.map(|it| ("*", it))) {
         let key = format!("{key}.{name}");
         add_keys(root, part, &key, within, names);
@@ -41,15 +79,22 @@ fn add_keys(root: &Value, schema: &Value, key: &str, within: &[&str], names: &mu
 
 /// Returns the keys of the specification, and the fields and values of the log's messages.
 fn current() -> BTreeSet<String> {
-    let (schema, mut names) = (schemars::schema_for!(ClusterSpec).to_value(), BTreeSet::new());
+    let (schema, mut names) = (
+        schemars::schema_for!(ClusterSpec).to_value(),
+        BTreeSet::new(),
+    );
     add_keys(&schema, &schema, "spec", &[], &mut names);
     let declaration = Regex::new(r"(?m)^(?:message|enum) (\w+)|^[^/\n]* (\w+) = \d+").unwrap();
     let mut parent = "";
-    for found in
-        declaration.captures_iter(include_str!("../../../../../../proto/twinsite/internal/v1/log.proto"))
-    {
+    for found in declaration.captures_iter(include_str!(
+        "../../../../../../proto/twinsite/internal/v1/log.proto"
+    )) {
         parent = found.get(1).map_or(parent, |name| name.as_str());
-        names.extend(found.get(2).map(|field| format!("log.{parent}.{}", field.as_str())));
+        names.extend(
+            found
+                .get(2)
+                .map(|field| format!("log.{parent}.{}", field.as_str())),
+        );
     }
     names
 }
@@ -59,21 +104,28 @@ fn has_key(value: &Value, parts: &[&str], wanted: Option<&str>) -> bool {
     match (value, parts) {
         (Value::Array(items), _) => items.iter().any(|item| has_key(item, parts, wanted)),
         (_, []) => wanted.is_none_or(|wanted| value == wanted),
-        (Value::Object(fields), [first, rest @ ..]) => {
-            fields.iter().any(|(name, it)| (*first == "*" || name == first) && has_key(it, rest, wanted))
-        }
+        (Value::Object(fields), [first, rest @ ..]) => fields
+            .iter()
+            .any(|(name, it)| (*first == "*" || name == first) && has_key(it, rest, wanted)),
         _ => false,
     }
 }
 
 /// Returns the oldest format in which a sample specification uses a key, which is given as `a.b` or `a.b=value`.
 fn first_format(key: &str) -> Option<Format> {
-    let (key, wanted) = key.split_once('=').map_or((key, None), |(key, value)| (key, Some(value)));
+    let (key, wanted) = key
+        .split_once('=')
+        .map_or((key, None), |(key, value)| (key, Some(value)));
     let parts: Vec<_> = key.split('.').collect();
-    let formats = samples::proposals().into_iter().filter_map(|(_, proposal)| {
-        let Command::ApplySpec { spec } = proposal.command else { return None };
-        has_key(&serde_json::to_value(&spec).unwrap(), &parts, wanted).then(|| spec.required_format())
-    });
+    let formats = samples::proposals()
+        .into_iter()
+        .filter_map(|(_, proposal)| {
+            let Command::ApplySpec { spec } = proposal.command else {
+                return None;
+            };
+            has_key(&serde_json::to_value(&spec).unwrap(), &parts, wanted)
+                .then(|| spec.required_format())
+        });
     formats.min()
 }
 
@@ -81,22 +133,44 @@ fn first_format(key: &str) -> Option<Format> {
 fn a_new_name_needs_a_new_format() {
     let (current, newest) = (current(), Format::NEWEST.0);
     if stored(newest).is_none() && std::env::var_os("TWINSITE_ADD_GOLDEN").is_some() {
-        fs::write(path(newest), current.iter().flat_map(|name| [name, "\n"]).collect::<String>()).unwrap();
+        fs::write(
+            path(newest),
+            current
+                .iter()
+                .flat_map(|name| [name, "\n"])
+                .collect::<String>(),
+        )
+        .unwrap();
     }
-    let stored = stored(newest).expect("the newest format has no list of names; see golden/README.md");
+    let stored =
+        stored(newest).expect("the newest format has no list of names; see golden/README.md");
     let changed: Vec<_> = current.symmetric_difference(&stored).collect();
-    assert!(changed.is_empty(), "{changed:?} differ from format {newest}; see golden/README.md");
+    assert!(
+        changed.is_empty(),
+        "{changed:?} differ from format {newest}; see golden/README.md"
+    );
 }
 
 #[test]
 fn a_specification_with_a_new_key_requires_its_format() {
     assert_eq!(first_format("floating_ip.gateway"), Some(Format::FOUNDING));
-    assert_eq!(first_format("route.sticky=websocket"), Some(Format::MEETINGS));
+    assert_eq!(
+        first_format("route.sticky=websocket"),
+        Some(Format::MEETINGS)
+    );
     // The lists begin with that format.
-    for format in (Format::FIRST.0..=Format::NEWEST.0).filter(|format| *format > Format::FOUNDING.0) {
+    for format in (Format::FIRST.0..=Format::NEWEST.0).filter(|format| *format > Format::FOUNDING.0)
+    {
         let (before, after) = (stored(format - 1).unwrap(), stored(format).unwrap());
-        for key in after.difference(&before).filter_map(|name| name.strip_prefix("spec.")) {
-            assert_eq!(first_format(key), Some(Format(format)), "{key}: see golden/README.md");
+        for key in after
+            .difference(&before)
+            .filter_map(|name| name.strip_prefix("spec."))
+        {
+            assert_eq!(
+                first_format(key),
+                Some(Format(format)),
+                "{key}: see golden/README.md"
+            );
         }
     }
 }

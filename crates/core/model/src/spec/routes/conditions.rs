@@ -78,12 +78,21 @@ impl MatchSpec {
 
     /// Returns this table and those of `all`, at any depth.
     pub fn required_tables(&self) -> Vec<&Self> {
-        std::iter::once(self).chain(self.all.iter().flat_map(Self::required_tables)).collect()
+        std::iter::once(self)
+            .chain(self.all.iter().flat_map(Self::required_tables))
+            .collect()
     }
 
     /// Whether it uses a setting of [`Format::WEB`](crate::Format::WEB).
     pub(crate) fn is_of_format_11(&self) -> bool {
         let (headers, query) = (BTreeMap::new(), BTreeMap::new());
-        !Self { methods: Vec::new(), scheme: None, headers, query, ..self.clone() }.is_any()
+        !Self {
+            methods: Vec::new(),
+            scheme: None,
+            headers,
+            query,
+            ..self.clone()
+        }
+        .is_any()
     }
 }

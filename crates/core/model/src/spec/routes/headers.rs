@@ -52,7 +52,11 @@ impl TryFrom<String> for HeaderName {
         let name = written.to_ascii_lowercase();
         if !(1..=256).contains(&name.len()) || !name.bytes().all(is_token_byte) {
             return Err(HeaderNameError::NotAName(
-                written.chars().take(64).flat_map(char::escape_debug).collect(),
+                written
+                    .chars()
+                    .take(64)
+                    .flat_map(char::escape_debug)
+                    .collect(),
             ));
         }
         if NOT_OURS.contains(&name.as_str()) {
@@ -120,7 +124,9 @@ impl HeaderEdits {
 
     /// Returns the templates of `set`, `add`, `default` and `replace`, in that order.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        let values = [&self.set, &self.add, &self.default].into_iter().flat_map(BTreeMap::values);
+        let values = [&self.set, &self.add, &self.default]
+            .into_iter()
+            .flat_map(BTreeMap::values);
         values.chain(self.replace.iter().map(|replacement| &replacement.replace))
     }
 
@@ -137,20 +143,36 @@ mod tests {
     fn names_are_tokens_and_not_hop_by_hop() {
         let name = |written: &str| HeaderName::try_from(written.to_owned());
         assert_eq!(name("X-Real-IP").unwrap().as_str(), "x-real-ip");
-        assert_eq!(name("Transfer-Encoding"), Err(HeaderNameError::NotOurs("transfer-encoding".to_owned())));
-        assert_eq!(name("a b"), Err(HeaderNameError::NotAName("a b".to_owned())));
-        assert_eq!(name("a:\r\n"), Err(HeaderNameError::NotAName("a:\\r\\n".to_owned())));
+        assert_eq!(
+            name("Transfer-Encoding"),
+            Err(HeaderNameError::NotOurs("transfer-encoding".to_owned()))
+        );
+        assert_eq!(
+            name("a b"),
+            Err(HeaderNameError::NotAName("a b".to_owned()))
+        );
+        assert_eq!(
+            name("a:\r\n"),
+            Err(HeaderNameError::NotAName("a:\\r\\n".to_owned()))
+        );
         assert!(name("").is_err() && name(&"x".repeat(257)).is_err());
     }
 
     #[test]
     fn empty_edits_are_not_serialised() {
         let edits: HeaderEdits =
-            toml::from_str("remove = [\"Server\"]\nset.X-Forwarded-Proto = \"{scheme}\"\n").unwrap();
+            toml::from_str("remove = [\"Server\"]\nset.X-Forwarded-Proto = \"{scheme}\"\n")
+                .unwrap();
         assert_eq!(edits.remove.len(), 1);
         let written = serde_json::to_string(&edits).unwrap();
-        assert_eq!(written, r#"{"remove":["server"],"set":{"x-forwarded-proto":"{scheme}"}}"#);
-        assert_eq!(serde_json::to_string(&HeaderEdits::default()).unwrap(), "{}");
+        assert_eq!(
+            written,
+            r#"{"remove":["server"],"set":{"x-forwarded-proto":"{scheme}"}}"#
+        );
+        assert_eq!(
+            serde_json::to_string(&HeaderEdits::default()).unwrap(),
+            "{}"
+        );
         assert!(toml::from_str::<HeaderEdits>("set.Connection = \"close\"").is_err());
     }
 }

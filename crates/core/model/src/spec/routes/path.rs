@@ -35,20 +35,33 @@ pub fn clean_path(path: &str) -> Cow<'_, str> {
 
 /// Returns a text in lower case, and copies it only if necessary.
 pub fn fold_case(text: &str) -> Cow<'_, str> {
-    if text.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase()) {
+    if text
+        .bytes()
+        .all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase())
+    {
         return Cow::Borrowed(text);
     }
     // The first character is the simple mapping, which turns `İ` into `i`.
-    Cow::Owned(text.chars().filter_map(|character| character.to_lowercase().next()).collect())
+    Cow::Owned(
+        text.chars()
+            .filter_map(|character| character.to_lowercase().next())
+            .collect(),
+    )
 }
 
 /// Whether a name matches a pattern in which each `*` stands for any text.
 pub fn matches_wildcards(pattern: &str, name: &str) -> bool {
     let mut parts = pattern.split('*');
-    let Some(mut rest) = parts.next().and_then(|begin| name.strip_prefix(begin)) else { return false };
-    let Some(end) = parts.next_back() else { return rest.is_empty() };
+    let Some(mut rest) = parts.next().and_then(|begin| name.strip_prefix(begin)) else {
+        return false;
+    };
+    let Some(end) = parts.next_back() else {
+        return rest.is_empty();
+    };
     for part in parts {
-        let Some(at) = rest.find(part) else { return false };
+        let Some(at) = rest.find(part) else {
+            return false;
+        };
         rest = &rest[at + part.len()..];
     }
     rest.ends_with(end)
@@ -83,8 +96,11 @@ impl PathGlob {
             return matches_wildcards(&self.folded, path);
         }
         let mut segments = path.split('/');
-        self.folded.split('/').all(|part| segments.next().is_some_and(|name| matches_wildcards(part, name)))
-            && segments.next().is_none()
+        self.folded.split('/').all(|part| {
+            segments
+                .next()
+                .is_some_and(|name| matches_wildcards(part, name))
+        }) && segments.next().is_none()
     }
 }
 
@@ -99,14 +115,23 @@ impl TryFrom<String> for PathGlob {
             "it is longer than 1024 bytes"
         } else if written.contains(['?', '#']) {
             "a path has no query and no fragment"
-        } else if written.contains("%*") || folded.matches('*').count() != written.matches('*').count() {
+        } else if written.contains("%*")
+            || folded.matches('*').count() != written.matches('*').count()
+        {
             "an encoded `*` cannot be matched"
-        } else if ["//", "/./", "/../"].iter().any(|part| folded.contains(part)) {
+        } else if ["//", "/./", "/../"]
+            .iter()
+            .any(|part| folded.contains(part))
+        {
             "a normalised path has no `//`, `/./` or `/../`"
         } else {
             let inner = written.strip_prefix('*').unwrap_or(&written);
             let is_by_segment = inner.strip_suffix('*').unwrap_or(inner).contains('*');
-            return Ok(Self { written, folded, is_by_segment });
+            return Ok(Self {
+                written,
+                folded,
+                is_by_segment,
+            });
         };
         Err(PathGlobError(problem))
     }
@@ -129,14 +154,21 @@ mod tests {
     use super::*;
 
     fn matches(pattern: &str, path: &str) -> bool {
-        PathGlob::try_from(pattern.to_owned()).unwrap().matches(&fold_case(&normalize_path(path)))
+        PathGlob::try_from(pattern.to_owned())
+            .unwrap()
+            .matches(&fold_case(&normalize_path(path)))
     }
 
     #[test]
     fn a_pattern_matches_every_spelling() {
-        for path in
-            ["/METRICS", "/%6Detrics", "//metrics", "/./metrics", "/x/%2e%2e/metrics", "/../metrics/."]
-        {
+        for path in [
+            "/METRICS",
+            "/%6Detrics",
+            "//metrics",
+            "/./metrics",
+            "/x/%2e%2e/metrics",
+            "/../metrics/.",
+        ] {
             assert!(matches("/metrics", path), "{path}");
         }
         assert!(!matches("/metrics", "/metrics/") && !matches("/metrics", "/%256Detrics"));

@@ -46,7 +46,11 @@ impl Pattern {
         match (self.open_at_begin, self.open_at_end) {
             (false, false) => same(Some(text)),
             (false, true) => same(text.get(..own.len())),
-            (true, false) => same(text.len().checked_sub(own.len()).and_then(|from| text.get(from..))),
+            (true, false) => same(
+                text.len()
+                    .checked_sub(own.len())
+                    .and_then(|from| text.get(from..)),
+            ),
             (true, true) => own.is_empty() || text.windows(own.len()).any(|part| same(Some(part))),
         }
     }
@@ -59,15 +63,22 @@ impl TryFrom<String> for Pattern {
         if written.len() > 1_024 {
             return Err(PatternError::TooLong);
         }
-        let (rest, open_at_begin) =
-            written.strip_prefix('*').map_or((written.as_str(), false), |rest| (rest, true));
+        let (rest, open_at_begin) = written
+            .strip_prefix('*')
+            .map_or((written.as_str(), false), |rest| (rest, true));
         // A lone star is open on both sides.
         let lone = open_at_begin && rest.is_empty();
-        let (text, open_at_end) = rest.strip_suffix('*').map_or((rest, lone), |text| (text, true));
+        let (text, open_at_end) = rest
+            .strip_suffix('*')
+            .map_or((rest, lone), |text| (text, true));
         if text.contains('*') {
             return Err(PatternError::StarWithin);
         }
-        Ok(Self { text: text.to_owned(), open_at_begin, open_at_end })
+        Ok(Self {
+            text: text.to_owned(),
+            open_at_begin,
+            open_at_end,
+        })
     }
 }
 
@@ -83,7 +94,13 @@ impl fmt::Display for Pattern {
             return f.write_str("*");
         }
         let star = |open| if open { "*" } else { "" };
-        write!(f, "{}{}{}", star(self.open_at_begin), self.text, star(self.open_at_end))
+        write!(
+            f,
+            "{}{}{}",
+            star(self.open_at_begin),
+            self.text,
+            star(self.open_at_end)
+        )
     }
 }
 
@@ -104,13 +121,27 @@ mod tests {
             ("*.png", "a.png", "a.png?"),
             ("*Upgrade*", "keep-alive, Upgrade", "keep-alive"),
         ] {
-            assert!(pattern(written).matches(yes) && !pattern(written).matches(no), "{written}");
-            assert!(pattern(written).matches_in_any_case(yes.to_uppercase().as_bytes()), "{written}");
-            assert!(!pattern(written).matches_in_any_case(no.as_bytes()), "{written}");
+            assert!(
+                pattern(written).matches(yes) && !pattern(written).matches(no),
+                "{written}"
+            );
+            assert!(
+                pattern(written).matches_in_any_case(yes.to_uppercase().as_bytes()),
+                "{written}"
+            );
+            assert!(
+                !pattern(written).matches_in_any_case(no.as_bytes()),
+                "{written}"
+            );
         }
-        assert!(pattern("*").matches("") && pattern("*").matches("x") && pattern("**").matches("x"));
+        assert!(
+            pattern("*").matches("") && pattern("*").matches("x") && pattern("**").matches("x")
+        );
         assert!(pattern("").matches("") && !pattern("").matches("x"));
-        assert_eq!(Pattern::try_from("a*b".to_owned()), Err(PatternError::StarWithin));
+        assert_eq!(
+            Pattern::try_from("a*b".to_owned()),
+            Err(PatternError::StarWithin)
+        );
     }
 
     proptest! {

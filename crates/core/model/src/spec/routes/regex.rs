@@ -36,7 +36,9 @@ impl RegexPattern {
 
 /// Returns the runs of fixed characters outside all groups. The flag `x` changes their meaning, so it ends the search.
 fn literals(written: &str) -> Box<[String]> {
-    let Ok(Ast::Concat(sequence)) = &Parser::new().parse(written) else { return Box::default() };
+    let Ok(Ast::Concat(sequence)) = &Parser::new().parse(written) else {
+        return Box::default();
+    };
     let parts = sequence.asts.iter().take_while(
         |part| !matches!(part, Ast::Flags(set) if set.flags.flag_state(Flag::IgnoreWhitespace).is_some()),
     );
@@ -71,9 +73,14 @@ impl TryFrom<String> for RegexPattern {
         if written.len() > BYTES_MAX {
             return Err(RegexError(format!("it is longer than {BYTES_MAX} bytes")));
         }
-        let compiled = regex_lite::RegexBuilder::new(&written).size_limit(COMPILED_BYTES_MAX).build();
+        let compiled = regex_lite::RegexBuilder::new(&written)
+            .size_limit(COMPILED_BYTES_MAX)
+            .build();
         let compiled = compiled.map_err(|error| RegexError(error.to_string()))?;
-        Ok(Self { compiled, literals: literals(&written) })
+        Ok(Self {
+            compiled,
+            literals: literals(&written),
+        })
     }
 }
 

@@ -65,12 +65,24 @@ impl RewriteSpec {
         let replace = self.replace.as_deref();
         let actions = [
             self.to.as_ref().map(|to| Some(RewriteAction::To(to))),
-            self.strip_prefix.as_deref().map(|prefix| Some(RewriteAction::StripPrefix(prefix))),
-            self.strip_suffix.as_deref().map(|suffix| Some(RewriteAction::StripSuffix(suffix))),
-            self.find.as_deref().map(|find| Some(RewriteAction::Replace(find, replace?))),
-            self.regex.as_ref().map(|regex| Some(RewriteAction::ReplaceRegex(regex, replace?))),
-            (!self.try_files.is_empty())
-                .then(|| Some(RewriteAction::TryFiles(self.root.as_deref()?, &self.try_files))),
+            self.strip_prefix
+                .as_deref()
+                .map(|prefix| Some(RewriteAction::StripPrefix(prefix))),
+            self.strip_suffix
+                .as_deref()
+                .map(|suffix| Some(RewriteAction::StripSuffix(suffix))),
+            self.find
+                .as_deref()
+                .map(|find| Some(RewriteAction::Replace(find, replace?))),
+            self.regex
+                .as_ref()
+                .map(|regex| Some(RewriteAction::ReplaceRegex(regex, replace?))),
+            (!self.try_files.is_empty()).then(|| {
+                Some(RewriteAction::TryFiles(
+                    self.root.as_deref()?,
+                    &self.try_files,
+                ))
+            }),
         ];
         let mut actions = actions.into_iter().flatten();
         let action = actions.next()??;

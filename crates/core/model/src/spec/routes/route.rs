@@ -139,8 +139,9 @@ pub struct RouteSpec {
 impl RouteSpec {
     /// Whether it uses a setting of [`Format::ROUTES`](crate::Format::ROUTES).
     pub(crate) fn is_of_format_5(&self) -> bool {
-        let changes =
-            [&self.request_headers, &self.response_headers].into_iter().any(|edits| !edits.is_empty());
+        let changes = [&self.request_headers, &self.response_headers]
+            .into_iter()
+            .any(|edits| !edits.is_empty());
         changes
             || !self.compress.is_empty()
             || !self.matches.is_any()
@@ -167,7 +168,10 @@ impl RouteSpec {
 
     /// Returns the templates that are evaluated once the route has matched.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        let edits = self.request_headers.templates().chain(self.response_headers.templates());
+        let edits = self
+            .request_headers
+            .templates()
+            .chain(self.response_headers.templates());
         self.templates_outside_headers().chain(edits)
     }
 

@@ -117,8 +117,12 @@ impl Template {
     /// Whether it uses a variable of [`Format::WEB`](crate::Format::WEB).
     pub(crate) fn is_of_format_11(&self) -> bool {
         use Variable::{Capture, OriginalPath, OriginalQuery, OriginalUri, Upstream};
-        self.variables()
-            .any(|it| matches!(it, OriginalUri | OriginalPath | OriginalQuery | Capture(_) | Upstream))
+        self.variables().any(|it| {
+            matches!(
+                it,
+                OriginalUri | OriginalPath | OriginalQuery | Capture(_) | Upstream
+            )
+        })
     }
 
     /// Renders the template. `write` appends the value of each variable.
@@ -148,19 +152,26 @@ impl Template {
         Self::parse(written, &['\t', '\r', '\n'])
     }
 
-    pub(crate) fn deserialize_body<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+    pub(crate) fn deserialize_body<'de, D: serde::Deserializer<'de>>(
+        from: D,
+    ) -> Result<Self, D::Error> {
         Self::of_body(&String::deserialize(from)?).map_err(serde::de::Error::custom)
     }
 
     pub(crate) fn has_line_break(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part, Part::Text(text) if text.contains(['\r', '\n'])))
+        self.parts
+            .iter()
+            .any(|part| matches!(part, Part::Text(text) if text.contains(['\r', '\n'])))
     }
 
     fn parse(written: &str, allowed_controls: &[char]) -> Result<Self, TemplateError> {
         if written.len() > BYTES_MAX {
             return Err(TemplateError::TooLong);
         }
-        if let Some(control) = written.chars().find(|c| c.is_control() && !allowed_controls.contains(c)) {
+        if let Some(control) = written
+            .chars()
+            .find(|c| c.is_control() && !allowed_controls.contains(c))
+        {
             return Err(TemplateError::Control(control));
         }
         let (mut parts, mut text, mut rest) = (Vec::new(), String::new(), written);
@@ -217,7 +228,10 @@ impl FromStr for Variable {
                     Self::Header(header.to_ascii_lowercase())
                 } else if let Some(parameter) = other.strip_prefix("query.").filter(is_token) {
                     Self::Parameter(parameter.to_owned())
-                } else if let Some(group) = other.strip_prefix("re.").and_then(|group| group.parse().ok()) {
+                } else if let Some(group) = other
+                    .strip_prefix("re.")
+                    .and_then(|group| group.parse().ok())
+                {
                     Self::Capture(group)
                 } else {
                     return Err(unknown());
@@ -308,13 +322,19 @@ mod tests {
 
     #[test]
     fn variables_are_substituted() {
-        let all =
-            |written: &str| template(written).render(|variable, text| *text += &format!("<{variable}>"));
+        let all = |written: &str| {
+            template(written).render(|variable, text| *text += &format!("<{variable}>"))
+        };
         assert_eq!(all("https://{host}{uri}"), "https://<host><uri>");
-        assert_eq!(all("{header.User-Agent} {query.roomId}"), "<header.user-agent> <query.roomId>");
+        assert_eq!(
+            all("{header.User-Agent} {query.roomId}"),
+            "<header.user-agent> <query.roomId>"
+        );
         assert_eq!(all("a {{b}} {{{path}}}"), "a {b} {<path>}");
         assert_eq!(all(""), "");
-        assert!(template("public, max-age=31536000").is_fixed() && !template("{scheme}").is_fixed());
+        assert!(
+            template("public, max-age=31536000").is_fixed() && !template("{scheme}").is_fixed()
+        );
     }
 
     #[test]
@@ -322,9 +342,18 @@ mod tests {
         let error = |written: &str| written.parse::<Template>().unwrap_err();
         assert_eq!(error("{host"), TemplateError::WithoutEnd);
         assert_eq!(error("host}"), TemplateError::WithoutBegin);
-        assert_eq!(error("{nonsense}"), TemplateError::Unknown("nonsense".to_owned()));
-        assert_eq!(error("{header.}"), TemplateError::Unknown("header.".to_owned()));
-        assert_eq!(error("{header.a b}"), TemplateError::Unknown("header.a b".to_owned()));
+        assert_eq!(
+            error("{nonsense}"),
+            TemplateError::Unknown("nonsense".to_owned())
+        );
+        assert_eq!(
+            error("{header.}"),
+            TemplateError::Unknown("header.".to_owned())
+        );
+        assert_eq!(
+            error("{header.a b}"),
+            TemplateError::Unknown("header.a b".to_owned())
+        );
         assert_eq!(error("a\r\nb"), TemplateError::Control('\r'));
         assert_eq!(error(&"x".repeat(BYTES_MAX + 1)), TemplateError::TooLong);
     }

@@ -22,8 +22,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
     for (authority, table) in acme.authorities().iter().zip(["acme", "acme.fallback"]) {
         let url = &authority.directory;
-        let is_url =
-            url.strip_prefix("https://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+        let is_url = url
+            .strip_prefix("https://")
+            .is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
         if !is_url || !url.bytes().all(|byte| byte.is_ascii_graphic()) {
             findings.add(
                 format!("{table}.directory"),
@@ -32,16 +33,32 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
         if let Some(account) = &authority.external_account {
-            check_path(&format!("{table}.external_account.key_file"), &account.key_file, findings);
+            check_path(
+                &format!("{table}.external_account.key_file"),
+                &account.key_file,
+                findings,
+            );
         }
     }
-    if acme.fallback.as_ref().is_some_and(|fallback| fallback.directory == acme.directory) {
-        findings.add("acme.fallback.directory", "it equals `acme.directory`", "name a second authority");
+    if acme
+        .fallback
+        .as_ref()
+        .is_some_and(|fallback| fallback.directory == acme.directory)
+    {
+        findings.add(
+            "acme.fallback.directory",
+            "it equals `acme.directory`",
+            "name a second authority",
+        );
     }
     if let Some(path) = &acme.ca_file {
         check_path("acme.ca_file", path, findings);
     }
-    for contact in acme.contact.iter().filter(|contact| !is_email_address(contact)) {
+    for contact in acme
+        .contact
+        .iter()
+        .filter(|contact| !is_email_address(contact))
+    {
         findings.add(
             "acme.contact",
             format!("`{}` is not an email address", contact.escape_debug()),
@@ -98,7 +115,10 @@ fn check_certificates(spec: &ClusterSpec, acme: &AcmeSpec, findings: &mut Findin
 
 fn check_path(key: &str, path: &Path, findings: &mut Findings) {
     if !path.is_absolute() {
-        let problem = format!("`{}` is relative to each node process's working directory", path.display());
+        let problem = format!(
+            "`{}` is relative to each node process's working directory",
+            path.display()
+        );
         findings.add(key, problem, "write an absolute path");
     }
 }
@@ -106,8 +126,9 @@ fn check_path(key: &str, path: &Path, findings: &mut Findings) {
 /// Whether a text is a plain email address.
 pub fn is_email_address(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b":,<>?".contains(&byte);
-    text.split_once('@')
-        .is_some_and(|(user, host)| !user.is_empty() && user.bytes().all(is_plain) && is_host_name(host))
+    text.split_once('@').is_some_and(|(user, host)| {
+        !user.is_empty() && user.bytes().all(is_plain) && is_host_name(host)
+    })
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
@@ -121,16 +142,24 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "add 443 to `ports` at the [[floating_ip]], and write `tls_ports = [443]`",
         );
     }
-    let is_uncovered =
-        |host: &&String| is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host));
+    let is_uncovered = |host: &&String| {
+        is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host))
+    };
     let uncovered: BTreeSet<_> = spec.https_hosts().filter(is_uncovered).collect();
-    for host in uncovered.into_iter().filter(|_| spec.certificates.is_empty()) {
+    for host in uncovered
+        .into_iter()
+        .filter(|_| spec.certificates.is_empty())
+    {
         let remedy = if host.starts_with('*') && acme.dns.is_none() {
             "set `acme.dns`, which a wildcard needs"
         } else {
             "add it to an [[acme.certificate]]"
         };
-        findings.add("acme", format!("the route host `{host}` gets no certificate"), remedy);
+        findings.add(
+            "acme",
+            format!("the route host `{host}` gets no certificate"),
+            remedy,
+        );
     }
     let has_port = |port| spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));
     let is_reachable = |kind: &ChallengeKind| match kind {
@@ -160,51 +189,111 @@ mod tests {
         spec.floating_ips.truncate(1);
         spec.routes.truncate(1);
         spec.routes[0].hosts = hosts.iter().map(ToString::to_string).collect();
-        ClusterSpec { acme: Some(toml::from_str(acme).unwrap()), ..spec }
+        ClusterSpec {
+            acme: Some(toml::from_str(acme).unwrap()),
+            ..spec
+        }
     }
 
     fn ordered(spec: &ClusterSpec) -> Vec<String> {
-        spec.acme_certificates().iter().map(ToString::to_string).collect()
+        spec.acme_certificates()
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]
     fn each_public_route_host_gets_its_own_certificate() {
-        let hosts =
-            ["b.example.org", "a.example.org", "*", "*.example.net", "localhost", "db.internal", "10.0.0.1"];
+        let hosts = [
+            "b.example.org",
+            "a.example.org",
+            "*",
+            "*.example.net",
+            "localhost",
+            "db.internal",
+            "10.0.0.1",
+        ];
         let plain = spec("accept_terms = true", &hosts);
         assert_eq!(check(&plain), []);
         assert_eq!(ordered(&plain), ["a.example.org", "b.example.org"]);
-        assert!(warnings(&plain).iter().any(|it| it.problem.contains("`*.example.net` gets no certificate")));
+        assert!(
+            warnings(&plain)
+                .iter()
+                .any(|it| it.problem.contains("`*.example.net` gets no certificate"))
+        );
         assert_eq!(
             ordered(&spec("dns = 'ovh'", &hosts)),
             ["*.example.net", "a.example.org", "b.example.org"]
         );
-        let listed = spec("certificate = [{ hosts = ['WWW.example.org', 'example.org'] }]", &hosts);
+        let listed = spec(
+            "certificate = [{ hosts = ['WWW.example.org', 'example.org'] }]",
+            &hosts,
+        );
         assert_eq!(ordered(&listed), ["example.org,www.example.org"]);
     }
 
     #[test]
     fn the_limits_of_lets_encrypt_cause_warnings_but_no_errors() {
         let names = |count: usize, pattern: &str| -> Vec<_> {
-            (0..count).map(|number| pattern.replace('#', &number.to_string())).collect()
+            (0..count)
+                .map(|number| pattern.replace('#', &number.to_string()))
+                .collect()
         };
-        let listed = |count| format!("certificate = [{{ hosts = {:?} }}]", names(count, "n#.example.org"));
+        let listed = |count| {
+            format!(
+                "certificate = [{{ hosts = {:?} }}]",
+                names(count, "n#.example.org")
+            )
+        };
         let overlap = "certificate = [{ hosts = ['*.example.org', 'A.example.org'] }]";
-        let fallback = format!("fallback = {{ directory = '{LETS_ENCRYPT}', profile = 'tlsserver' }}");
+        let fallback =
+            format!("fallback = {{ directory = '{LETS_ENCRYPT}', profile = 'tlsserver' }}");
         let other = "directory = 'https://ca.example/dir'";
         let staging = "directory = 'https://acme-staging-v02.api.letsencrypt.org/directory'";
         for (acme, hosts, expected) in [
-            (format!("profile = 'shortlived'\n{}", listed(26)), vec![], Some("at most 25")),
-            (format!("{other}\n{fallback}\n{}", listed(26)), vec![], Some("profile `tlsserver`")),
-            (format!("profile = 'shortlived'\n{}", listed(25)), vec![], None),
+            (
+                format!("profile = 'shortlived'\n{}", listed(26)),
+                vec![],
+                Some("at most 25"),
+            ),
+            (
+                format!("{other}\n{fallback}\n{}", listed(26)),
+                vec![],
+                Some("profile `tlsserver`"),
+            ),
+            (
+                format!("profile = 'shortlived'\n{}", listed(25)),
+                vec![],
+                None,
+            ),
             (format!("profile = 'classic'\n{}", listed(26)), vec![], None),
-            (format!("{other}\nprofile = 'shortlived'\n{}", listed(26)), vec![], None),
-            (overlap.to_owned(), vec![], Some("`a.example.org` beside `*.example.org`")),
+            (
+                format!("{other}\nprofile = 'shortlived'\n{}", listed(26)),
+                vec![],
+                None,
+            ),
+            (
+                overlap.to_owned(),
+                vec![],
+                Some("`a.example.org` beside `*.example.org`"),
+            ),
             (format!("{staging}\n{overlap}"), vec![], Some("beside")),
-            (overlap.replace("'A.", "'a.c.example.org', '*.b.example.org', '"), vec![], None),
+            (
+                overlap.replace("'A.", "'a.c.example.org', '*.b.example.org', '"),
+                vec![],
+                None,
+            ),
             (format!("{other}\n{overlap}"), vec![], None),
-            (String::new(), names(51, "n#.example.org"), Some("51 certificates for `example.org`")),
-            (String::new(), names(51, "n#.example.co.uk"), Some("for `example.co.uk`")),
+            (
+                String::new(),
+                names(51, "n#.example.org"),
+                Some("51 certificates for `example.org`"),
+            ),
+            (
+                String::new(),
+                names(51, "n#.example.co.uk"),
+                Some("for `example.co.uk`"),
+            ),
             (String::new(), names(50, "n#.example.org"), None),
             (String::new(), names(51, "www.example#.co.uk"), None),
             (staging.to_owned(), names(51, "n#.example.org"), None),
@@ -214,8 +303,15 @@ mod tests {
             assert_eq!(check(&spec), [], "{acme}");
             let mut found = warnings(&spec);
             found.retain(|it| it.problem.contains("Let's Encrypt"));
-            assert_eq!(found.len(), usize::from(expected.is_some()), "{acme}: {found:?}");
-            assert!(expected.is_none_or(|text| found[0].problem.contains(text)), "{found:?}");
+            assert_eq!(
+                found.len(),
+                usize::from(expected.is_some()),
+                "{acme}: {found:?}"
+            );
+            assert!(
+                expected.is_none_or(|text| found[0].problem.contains(text)),
+                "{found:?}"
+            );
         }
     }
 
@@ -223,20 +319,45 @@ mod tests {
     fn each_mistake_names_its_key() {
         for (acme, key) in [
             ("directory = 'http://ca.example/dir'", "acme.directory"),
-            ("fallback.directory = 'ca.example'", "acme.fallback.directory"),
+            (
+                "fallback.directory = 'ca.example'",
+                "acme.fallback.directory",
+            ),
             ("contact = ['mailto:ops@example.org']", "acme.contact"),
             ("challenges = ['dns-01']", "acme.challenges"),
             ("ca_file = 'ca.pem'", "acme.ca_file"),
             ("retry_delay = '0s'", "acme.retry_delay"),
-            ("external_account = { key_id = 'a', key_file = 'b' }", "acme.external_account.key_file"),
-            ("certificate = [{ hosts = [] }]", "acme.certificate[1].hosts"),
-            ("certificate = [{ hosts = ['*.example.org'] }]", "acme.certificate[1].hosts"),
-            ("certificate = [{ hosts = ['https://example.org'] }]", "acme.certificate[1].hosts"),
+            (
+                "external_account = { key_id = 'a', key_file = 'b' }",
+                "acme.external_account.key_file",
+            ),
+            (
+                "certificate = [{ hosts = [] }]",
+                "acme.certificate[1].hosts",
+            ),
+            (
+                "certificate = [{ hosts = ['*.example.org'] }]",
+                "acme.certificate[1].hosts",
+            ),
+            (
+                "certificate = [{ hosts = ['https://example.org'] }]",
+                "acme.certificate[1].hosts",
+            ),
         ] {
-            let found = check(&spec(&format!("accept_terms = true\n{acme}"), &["a.example.org"]));
-            assert_eq!(found.iter().map(|it| it.key.as_str()).collect::<Vec<_>>(), [key], "{acme}");
+            let found = check(&spec(
+                &format!("accept_terms = true\n{acme}"),
+                &["a.example.org"],
+            ));
+            assert_eq!(
+                found.iter().map(|it| it.key.as_str()).collect::<Vec<_>>(),
+                [key],
+                "{acme}"
+            );
         }
-        assert_eq!(check(&spec("", &["a.example.org"]))[0].key, "acme.accept_terms");
+        assert_eq!(
+            check(&spec("", &["a.example.org"]))[0].key,
+            "acme.accept_terms"
+        );
         assert_eq!(check(&spec("accept_terms = true", &[]))[0].key, "acme");
     }
 }

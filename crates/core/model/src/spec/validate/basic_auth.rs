@@ -10,7 +10,11 @@ const COSTS: RangeInclusive<u8> = 4..=16;
 
 pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
-    if auth.realm.as_ref().is_some_and(|realm| !realm.bytes().all(is_plain)) {
+    if auth
+        .realm
+        .as_ref()
+        .is_some_and(|realm| !realm.bytes().all(is_plain))
+    {
         let remedy = "write ASCII text without quotes and backslashes";
         findings.add(format!("{key}.realm"), "a header cannot hold it", remedy);
     }
@@ -19,20 +23,32 @@ pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     for (user, hash) in &auth.users {
         let shown = user.escape_debug();
         if user.is_empty() || user.contains(|c: char| c == ':' || c.is_control()) {
-            findings.add(&key, format!("`{shown}` is not the name of a user"), "write a name without `:`");
+            findings.add(
+                &key,
+                format!("`{shown}` is not the name of a user"),
+                "write a name without `:`",
+            );
         }
         // The value is not shown, because it may be the password itself.
         if !cost(hash).is_some_and(|cost| COSTS.contains(&cost)) {
             let problem = format!("`{shown}` has no bcrypt hash with a cost from 4 to 16");
-            findings.add(&key, problem, "write the hash from `htpasswd -nB USER`, which begins with `$2`");
+            findings.add(
+                &key,
+                problem,
+                "write the hash from `htpasswd -nB USER`, which begins with `$2`",
+            );
         }
     }
 }
 
 /// Returns the cost of a well-formed hash.
 fn cost(hash: &str) -> Option<u8> {
-    let rest = ["$2a$", "$2b$", "$2y$"].into_iter().find_map(|version| hash.strip_prefix(version))?;
+    let rest = ["$2a$", "$2b$", "$2y$"]
+        .into_iter()
+        .find_map(|version| hash.strip_prefix(version))?;
     let (cost, digest) = rest.split_once('$')?;
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/');
-    cost.parse().ok().filter(|_| cost.len() == 2 && digest.len() == 53 && digest.bytes().all(is_digit))
+    cost.parse()
+        .ok()
+        .filter(|_| cost.len() == 2 && digest.len() == 53 && digest.bytes().all(is_digit))
 }

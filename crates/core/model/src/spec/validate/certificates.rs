@@ -19,7 +19,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             if !path.is_absolute() {
                 findings.add(
                     key("certificate", index, &certificate.name, field),
-                    format!("`{}` is relative to each node process's working directory", path.display()),
+                    format!(
+                        "`{}` is relative to each node process's working directory",
+                        path.display()
+                    ),
                     "write an absolute path",
                 );
             }

@@ -21,8 +21,10 @@ pub(super) fn check(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
 
 /// Checks one table and those within it. Returns the number of their conditions.
 fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findings) -> usize {
-    for method in
-        wanted.methods.iter().filter(|method| !is_token(method) || **method != method.to_ascii_uppercase())
+    for method in wanted
+        .methods
+        .iter()
+        .filter(|method| !is_token(method) || **method != method.to_ascii_uppercase())
     {
         findings.add(
             format!("{key}.methods"),
@@ -31,7 +33,12 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         );
     }
     let headers = wanted.headers.keys().map(|name| ("headers", name));
-    let headers = headers.chain(wanted.header_regex.keys().map(|name| ("header_regex", name)));
+    let headers = headers.chain(
+        wanted
+            .header_regex
+            .keys()
+            .map(|name| ("header_regex", name)),
+    );
     for (field, name) in headers.filter(|(_, name)| !is_token(name)) {
         findings.add(
             format!("{key}.{field}"),
@@ -39,10 +46,17 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
             "write 1 to 64 letters, digits or `-`, as in `User-Agent`",
         );
     }
-    for name in wanted.query.keys().filter(|name| !(1..=64).contains(&name.len())) {
+    for name in wanted
+        .query
+        .keys()
+        .filter(|name| !(1..=64).contains(&name.len()))
+    {
         findings.add(
             format!("{key}.query"),
-            format!("`{}` is not the name of a query parameter", name.escape_debug()),
+            format!(
+                "`{}` is not the name of a query parameter",
+                name.escape_debug()
+            ),
             "write 1 to 64 bytes, decoded",
         );
     }
@@ -50,10 +64,19 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         findings.number(format!("{key}.ports"), (*port).into(), 1..=65_535);
     }
     check_hosts(&format!("{key}.hosts"), &wanted.hosts, findings);
-    check_rewrites(&format!("{key}.after_rewrite"), &wanted.after_rewrite, findings);
+    check_rewrites(
+        &format!("{key}.after_rewrite"),
+        &wanted.after_rewrite,
+        findings,
+    );
     if let Some(file) = &wanted.file {
         check_root(&format!("{key}.file.root"), &file.root, findings);
-        check_try_files(&format!("{key}.file.try_files"), &file.try_files, 1, findings);
+        check_try_files(
+            &format!("{key}.file.try_files"),
+            &file.try_files,
+            1,
+            findings,
+        );
     }
     let mut count = wanted.methods.len() + wanted.headers.len() + wanted.query.len();
     count += wanted.header_regex.len() + wanted.paths.len();
@@ -61,9 +84,17 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         for (index, table) in tables.iter().enumerate() {
             let key = format!("{key}.{field}[{}]", index + 1);
             if depth == DEPTH_MAX {
-                findings.add(key, format!("it is nested more than {DEPTH_MAX} deep"), "split the route");
+                findings.add(
+                    key,
+                    format!("it is nested more than {DEPTH_MAX} deep"),
+                    "split the route",
+                );
             } else if table.is_any() {
-                findings.add(key, "it has no condition", "write one, as in `{ paths = [\"/api/*\"] }`");
+                findings.add(
+                    key,
+                    "it has no condition",
+                    "write one, as in `{ paths = [\"/api/*\"] }`",
+                );
             } else {
                 count += 1 + check_table(&key, table, depth + 1, findings);
             }

@@ -6,7 +6,9 @@ use crate::spec::{ClusterSpec, Failback, FloatingIpSpec};
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let key = |field| key("floating_ip", index, &ip.name, field);
-        let problems = join_problem(spec, index, ip).into_iter().chain(node_problem(spec, ip));
+        let problems = join_problem(spec, index, ip)
+            .into_iter()
+            .chain(node_problem(spec, ip));
         for (field, problem, remedy) in problems {
             findings.add(key(field), problem, remedy);
         }
@@ -25,18 +27,37 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
             "name the floating IP to which it is a second entrance",
         ));
     };
-    let Some(first) = spec.floating_ips[..index].iter().find(|first| first.name == *name) else {
+    let Some(first) = spec.floating_ips[..index]
+        .iter()
+        .find(|first| first.name == *name)
+    else {
         let problem = format!("there is no floating IP `{name}` above this one");
-        return Some(("joins", problem, "write the first entrance first, and name it here"));
+        return Some((
+            "joins",
+            problem,
+            "write the first entrance first, and name it here",
+        ));
     };
     if let Some(other) = &first.joins {
-        Some(("joins", format!("`{name}` joins `{other}` itself"), "name the first entrance"))
+        Some((
+            "joins",
+            format!("`{name}` joins `{other}` itself"),
+            "name the first entrance",
+        ))
     } else if !ip.provider.is_routed() {
-        let problem = format!("an address of `{}` cannot be a second entrance", ip.provider.as_str());
-        Some(("provider", problem, "write `fixed` for a host's own address, or the provider that routes it"))
+        let problem = format!(
+            "an address of `{}` cannot be a second entrance",
+            ip.provider.as_str()
+        );
+        Some((
+            "provider",
+            problem,
+            "write `fixed` for a host's own address, or the provider that routes it",
+        ))
     } else if (&ip.ports, &ip.tls_ports) != (&first.ports, &first.tls_ports) {
-        let problem =
-            format!("they differ from those of `{name}`, but a client uses one port at both addresses");
+        let problem = format!(
+            "they differ from those of `{name}`, but a client uses one port at both addresses"
+        );
         Some(("ports", problem, "remove `ports` and `tls_ports` here"))
     } else {
         None
@@ -46,18 +67,24 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
 fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
     const NAME_IT: &str = "name the node of kind `proxy` whose host has the address";
     match &ip.node {
-        None => ip.is_fixed().then(|| ("node", "missing for a `fixed` address".to_owned(), NAME_IT)),
+        None => ip
+            .is_fixed()
+            .then(|| ("node", "missing for a `fixed` address".to_owned(), NAME_IT)),
         Some(_) if !ip.is_fixed() => Some((
             "node",
             "only a `fixed` address belongs to one node".to_owned(),
             "remove it, and write `sites`",
         )),
-        Some(name) if spec.candidates(ip).next().is_none() => {
-            Some(("node", format!("there is no node `{name}` that may own an address"), NAME_IT))
-        }
-        Some(_) if !ip.sites.is_empty() || ip.failback != Failback::default() => {
-            Some(("provider", "a `fixed` address never moves".to_owned(), "remove `sites` and `failback`"))
-        }
+        Some(name) if spec.candidates(ip).next().is_none() => Some((
+            "node",
+            format!("there is no node `{name}` that may own an address"),
+            NAME_IT,
+        )),
+        Some(_) if !ip.sites.is_empty() || ip.failback != Failback::default() => Some((
+            "provider",
+            "a `fixed` address never moves".to_owned(),
+            "remove `sites` and `failback`",
+        )),
         Some(_) => None,
     }
 }
@@ -66,7 +93,9 @@ fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let key = |field| key("floating_ip", index, &ip.name, field);
-        let Some(first) = spec.first_entrance(ip) else { continue };
+        let Some(first) = spec.first_entrance(ip) else {
+            continue;
+        };
         if let Some(site) = spec.owner_sites(ip).first()
             && spec.owner_sites(first).first() == Some(site)
         {
@@ -79,7 +108,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "put it at the other site",
             );
         }
-        let has_same_version = |other: &FloatingIpSpec| other.address.is_ipv4() == ip.address.is_ipv4();
+        let has_same_version =
+            |other: &FloatingIpSpec| other.address.is_ipv4() == ip.address.is_ipv4();
         if !spec.other_entrances(ip).any(has_same_version) {
             continue;
         }
@@ -88,7 +118,11 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         } else {
             "two entrances of one IP version stand beside the other version: Chromium may try only silent ones"
         };
-        findings.add(key("address"), problem, "use one IPv4 address and one IPv6 address");
+        findings.add(
+            key("address"),
+            problem,
+            "use one IPv4 address and one IPv6 address",
+        );
     }
 }
 
@@ -96,14 +130,19 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
 mod tests {
     use crate::spec::{stored_from_toml, validate};
 
-    const FIXED: &str = "joins = 'public'\naddress = '2001:db8::2'\nprovider = 'fixed'\nnode = 'sbg-1'";
+    const FIXED: &str =
+        "joins = 'public'\naddress = '2001:db8::2'\nprovider = 'fixed'\nnode = 'sbg-1'";
 
     /// Returns the errors and warnings about the added addresses.
     fn findings(second: &str) -> String {
         let example = include_str!("../../../../../../deploy/example/cluster.toml");
-        let spec =
-            stored_from_toml(&format!("{example}\n[[floating_ip]]\nname = 'second'\n{second}")).unwrap();
-        let all = validate::check(&spec).into_iter().chain(validate::warnings(&spec));
+        let spec = stored_from_toml(&format!(
+            "{example}\n[[floating_ip]]\nname = 'second'\n{second}"
+        ))
+        .unwrap();
+        let all = validate::check(&spec)
+            .into_iter()
+            .chain(validate::warnings(&spec));
         all.filter(|it| it.key.contains("(second)") || it.key.contains("(third)"))
             .map(|it| it.problem)
             .collect::<Vec<_>>()
@@ -120,19 +159,41 @@ mod tests {
             )
         };
         for (text, problem) in [
-            (FIXED.replace("joins = 'public'", "ports = [80]"), "alone cannot fail over"),
-            (FIXED.replace("'public'", "'second'"), "no floating IP `second` above"),
+            (
+                FIXED.replace("joins = 'public'", "ports = [80]"),
+                "alone cannot fail over",
+            ),
+            (
+                FIXED.replace("'public'", "'second'"),
+                "no floating IP `second` above",
+            ),
             (third("second"), "`second` joins `public` itself"),
-            (FIXED.replace("'fixed'", "'netlink'"), "cannot be a second entrance"),
-            (format!("{FIXED}\nports = [81]"), "one port at both addresses"),
-            (FIXED.replace("node = 'sbg-1'", ""), "missing for a `fixed` address"),
-            (FIXED.replace("sbg-1", "wit-1"), "no node `wit-1` that may own"),
+            (
+                FIXED.replace("'fixed'", "'netlink'"),
+                "cannot be a second entrance",
+            ),
+            (
+                format!("{FIXED}\nports = [81]"),
+                "one port at both addresses",
+            ),
+            (
+                FIXED.replace("node = 'sbg-1'", ""),
+                "missing for a `fixed` address",
+            ),
+            (
+                FIXED.replace("sbg-1", "wit-1"),
+                "no node `wit-1` that may own",
+            ),
             (format!("{FIXED}\nsites = ['sbg']"), "never moves"),
             (FIXED.replace("sbg-1", "gra-2"), "takes both entrances"),
             (FIXED.replace("2001:db8::2", "198.51.100.2"), "Firefox"),
             (third("public"), "Chromium"),
         ] {
-            assert!(findings(&text).contains(problem), "{text}\n{}", findings(&text));
+            assert!(
+                findings(&text).contains(problem),
+                "{text}\n{}",
+                findings(&text)
+            );
         }
     }
 }

@@ -9,22 +9,46 @@ pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings)
     findings.count(key, pages.len(), 0..=EDITS_MAX);
     for (page, number) in pages.iter().zip(1..) {
         let key = |field: &str| format!("{key}[{number}].{field}");
-        if page.on.iter().any(|pattern| (200..400).any(|status| pattern.matches(status))) {
-            findings.add(key("on"), "a status below 400 is no error", "write it as in `404` or `5xx`");
+        if page
+            .on
+            .iter()
+            .any(|pattern| (200..400).any(|status| pattern.matches(status)))
+        {
+            findings.add(
+                key("on"),
+                "a status below 400 is no error",
+                "write it as in `404` or `5xx`",
+            );
         }
         if let Some(status @ (..200 | 204 | 205 | 304 | 600..)) = page.status {
             let remedy = "write 200 to 599, except 204, 205 and 304";
-            findings.add(key("status"), format!("a page cannot have the status {status}"), remedy);
+            findings.add(
+                key("status"),
+                format!("a page cannot have the status {status}"),
+                remedy,
+            );
         }
         if let Some(file) = &page.file {
             rewrites::check_root(&key("file"), file.as_ref(), findings);
             if !page.body.is_empty() {
-                findings.add(key("file"), "the page has a `body` too", "remove one of the two keys");
+                findings.add(
+                    key("file"),
+                    "the page has a `body` too",
+                    "remove one of the two keys",
+                );
             }
         }
         findings.count(&key("headers"), page.headers.len(), 0..=EDITS_MAX);
-        if page.headers.values().any(|value| value.contains(char::is_control)) {
-            findings.add(key("headers"), "a value has a control character", "write each value in one line");
+        if page
+            .headers
+            .values()
+            .any(|value| value.contains(char::is_control))
+        {
+            findings.add(
+                key("headers"),
+                "a value has a control character",
+                "write each value in one line",
+            );
         }
     }
 }

@@ -39,8 +39,10 @@ pub struct Finding {
 impl Finding {
     /// Returns key and problem without the list index, which changes when other items are added or removed.
     pub(super) fn without_index(&self) -> (String, String) {
-        let numbered =
-            self.key.split_once('[').and_then(|(list, rest)| Some((list, rest.split_once(']')?.1)));
+        let numbered = self
+            .key
+            .split_once('[')
+            .and_then(|(list, rest)| Some((list, rest.split_once(']')?.1)));
         let key = numbered.map_or_else(|| self.key.clone(), |(list, rest)| format!("{list}{rest}"));
         (key, self.problem.clone())
     }
@@ -63,7 +65,11 @@ impl Findings {
         problem: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        self.0.push(Finding { key: key.into(), problem: problem.into(), remedy: remedy.into() });
+        self.0.push(Finding {
+            key: key.into(),
+            problem: problem.into(),
+            remedy: remedy.into(),
+        });
     }
 
     pub(super) fn count(&mut self, key: &str, count: usize, allowed: RangeInclusive<usize>) {
@@ -77,10 +83,19 @@ impl Findings {
         }
     }
 
-    pub(super) fn number(&mut self, key: impl Into<String>, value: u64, allowed: RangeInclusive<u64>) {
+    pub(super) fn number(
+        &mut self,
+        key: impl Into<String>,
+        value: u64,
+        allowed: RangeInclusive<u64>,
+    ) {
         if !allowed.contains(&value) {
             let (min, max) = allowed.into_inner();
-            self.add(key, format!("{value} is out of bounds"), format!("use {min} to {max}"));
+            self.add(
+                key,
+                format!("{value} is out of bounds"),
+                format!("use {min} to {max}"),
+            );
         }
     }
 
@@ -92,8 +107,15 @@ impl Findings {
     ) {
         if !allowed.contains(&value.0) {
             let (min, max) = allowed.into_inner();
-            let (min, max) = (crate::spec::HumanDuration(min), crate::spec::HumanDuration(max));
-            self.add(key, format!("{value} is out of bounds"), format!("use {min} to {max}"));
+            let (min, max) = (
+                crate::spec::HumanDuration(min),
+                crate::spec::HumanDuration(max),
+            );
+            self.add(
+                key,
+                format!("{value} is out of bounds"),
+                format!("use {min} to {max}"),
+            );
         }
     }
 }
@@ -122,7 +144,11 @@ pub(super) fn unique<'a, V: Ord + fmt::Display + 'a>(
     let mut seen: BTreeMap<V, String> = BTreeMap::new();
     for (value, place) in values {
         if let Some(first) = seen.get(&value) {
-            findings.add(place, format!("`{value}` is already used by {first}"), remedy);
+            findings.add(
+                place,
+                format!("`{value}` is already used by {first}"),
+                remedy,
+            );
         } else {
             seen.insert(value, place);
         }

@@ -26,22 +26,35 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
     let key = |field| key("floating_ip", index, &ip.name, field);
     if let Some(why) = unusable(ip.address) {
-        findings.add(key("address"), format!("{} {why}", ip.address), "write a unicast address");
+        findings.add(
+            key("address"),
+            format!("{} {why}", ip.address),
+            "write a unicast address",
+        );
     }
     match ip.provider {
         ProviderKind::Loopback if !ip.address.is_loopback() => findings.add(
             key("provider"),
-            format!("`loopback` cannot move {}, which is not an address of the loopback range", ip.address),
+            format!(
+                "`loopback` cannot move {}, which is not an address of the loopback range",
+                ip.address
+            ),
             "write an address of 127.0.0.0/8",
         ),
         ProviderKind::Netlink if ip.address.is_loopback() => findings.add(
             key("provider"),
-            format!("{} is in the loopback range: other hosts cannot reach it", ip.address),
+            format!(
+                "{} is in the loopback range: other hosts cannot reach it",
+                ip.address
+            ),
             "write an address of the network that the hosts share, or `provider = \"loopback\"`",
         ),
         provider if provider.needs_calls() && ip.address.is_loopback() => findings.add(
             key("provider"),
-            format!("{} is an address of the loopback range: no provider routes it to a server", ip.address),
+            format!(
+                "{} is an address of the loopback range: no provider routes it to a server",
+                ip.address
+            ),
             "write the address as the provider lists it, or `provider = \"loopback\"`",
         ),
         _ => {}
@@ -71,13 +84,21 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         );
     }
     if ip.ports.is_empty() && ip.joins.is_none() {
-        findings.add(key("ports"), "there are none", "write the ports on which the owner proxies HTTP");
+        findings.add(
+            key("ports"),
+            "there are none",
+            "write the ports on which the owner proxies HTTP",
+        );
     }
     if ip.ports.len() > 64 {
         findings.add(key("ports"), "more than 64 ports", "write at most 64");
     }
     if ip.ports.contains(&0) {
-        findings.add(key("ports"), "port 0 means any port", "write ports from 1 to 65535");
+        findings.add(
+            key("ports"),
+            "port 0 means any port",
+            "write ports from 1 to 65535",
+        );
     }
     if let Some(other) = ip.tls_ports.iter().find(|port| !ip.ports.contains(port)) {
         findings.add(
@@ -103,19 +124,31 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.needs_calls() {
-        let problem =
-            format!("only a routing provider can move `{block}`, and `{}` is not one", ip.provider.as_str());
+        let problem = format!(
+            "only a routing provider can move `{block}`, and `{}` is not one",
+            ip.provider.as_str()
+        );
         findings.add(key, problem, "remove it");
     }
     if !block.contains(ip.address) {
         let problem = format!("{} is not in `{block}`", ip.address);
-        findings.add(key, problem, "write the block as the provider lists it, with its length");
+        findings.add(
+            key,
+            problem,
+            "write the block as the provider lists it, with its length",
+        );
     }
-    let other = spec.floating_ips.iter().find(|other| other.name != ip.name && block.contains(other.address));
+    let other = spec
+        .floating_ips
+        .iter()
+        .find(|other| other.name != ip.name && block.contains(other.address));
     if let Some(other) = other {
         findings.add(
             key,
-            format!("`{}` is in `{block}` too, and would move with it", other.name),
+            format!(
+                "`{}` is in `{block}` too, and would move with it",
+                other.name
+            ),
             "serve the names of both at one address, or use addresses of different blocks",
         );
     }
@@ -125,28 +158,60 @@ fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &
     let Some(gateway) = ip.gateway else { return };
     let remedy = "write the address of the router in the floating IP's network";
     if ip.provider != ProviderKind::Netlink {
-        let problem = format!("only `netlink` adds routes, and the provider is `{}`", ip.provider.as_str());
+        let problem = format!(
+            "only `netlink` adds routes, and the provider is `{}`",
+            ip.provider.as_str()
+        );
         findings.add(key, problem, "remove it");
     } else if gateway.is_ipv4() != ip.address.is_ipv4() {
-        findings.add(key, format!("{gateway} and {} are of different IP versions", ip.address), remedy);
+        findings.add(
+            key,
+            format!("{gateway} and {} are of different IP versions", ip.address),
+            remedy,
+        );
     } else if gateway.is_unspecified()
         || gateway.is_multicast()
         || gateway.is_loopback()
         || gateway == Ipv4Addr::BROADCAST
     {
-        findings.add(key, format!("{gateway} cannot be the address of a router"), remedy);
-    } else if spec.floating_ips.iter().any(|other| other.address == gateway) {
+        findings.add(
+            key,
+            format!("{gateway} cannot be the address of a router"),
+            remedy,
+        );
+    } else if spec
+        .floating_ips
+        .iter()
+        .any(|other| other.address == gateway)
+    {
         findings.add(key, format!("{gateway} is a floating IP"), remedy);
     }
 }
 
 fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
-    let Some(target) = ip.probe_target else { return };
-    let (host, remedy) = (target.ip(), "write the address and TCP port of a host beyond the router");
+    let Some(target) = ip.probe_target else {
+        return;
+    };
+    let (host, remedy) = (
+        target.ip(),
+        "write the address and TCP port of a host beyond the router",
+    );
     if host.is_ipv4() != ip.address.is_ipv4() {
-        findings.add(key, format!("{host} and {} are of different IP versions", ip.address), remedy);
-    } else if target.port() == 0 || host.is_unspecified() || host.is_multicast() || host.is_loopback() {
-        findings.add(key, format!("{target} cannot be a server beyond the router"), remedy);
+        findings.add(
+            key,
+            format!("{host} and {} are of different IP versions", ip.address),
+            remedy,
+        );
+    } else if target.port() == 0
+        || host.is_unspecified()
+        || host.is_multicast()
+        || host.is_loopback()
+    {
+        findings.add(
+            key,
+            format!("{target} cannot be a server beyond the router"),
+            remedy,
+        );
     } else if spec.floating_ips.iter().any(|other| other.address == host) {
         findings.add(key, format!("{host} is a floating IP"), remedy);
     }
@@ -156,11 +221,19 @@ fn check_prefix(ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(prefix) = ip.prefix else { return };
     let remedy = "write the floating IP's network, with its length";
     if ip.gateway.is_none() {
-        findings.add(key, "it has no effect without `gateway`", "add `gateway`, or remove it");
+        findings.add(
+            key,
+            "it has no effect without `gateway`",
+            "add `gateway`, or remove it",
+        );
     } else if !prefix.contains(ip.address) {
         findings.add(key, format!("{} is not in `{prefix}`", ip.address), remedy);
     } else if prefix.is_everything() {
-        findings.add(key, format!("`{prefix}` leaves no address for the gateway"), remedy);
+        findings.add(
+            key,
+            format!("`{prefix}` leaves no address for the gateway"),
+            remedy,
+        );
     }
 }
 
@@ -169,7 +242,11 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
     for name in &ip.sites {
         match spec.site(name) {
             None => {
-                findings.add(key, format!("there is no site `{name}`"), "write names of [[site]] sections");
+                findings.add(
+                    key,
+                    format!("there is no site `{name}`"),
+                    "write names of [[site]] sections",
+                );
             }
             Some(site) if site.witness => findings.add(
                 key,
@@ -177,7 +254,11 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
                 "remove it",
             ),
             Some(_) if !seen.insert(name) => {
-                findings.add(key, format!("`{name}` is listed twice"), "write each site once");
+                findings.add(
+                    key,
+                    format!("`{name}` is listed twice"),
+                    "write each site once",
+                );
             }
             Some(_) => {}
         }
@@ -194,10 +275,18 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
 /// Whether these nodes may be on one machine, by the addresses at which others reach them.
 fn on_one_machine(nodes: &[&NodeSpec]) -> bool {
     let of_node = |node: &NodeSpec| {
-        node.http.iter().chain(&node.https).map(SocketAddr::ip).chain([node.peer.ip()]).collect::<Vec<_>>()
+        node.http
+            .iter()
+            .chain(&node.https)
+            .map(SocketAddr::ip)
+            .chain([node.peer.ip()])
+            .collect::<Vec<_>>()
     };
-    let hosts: BTreeSet<_> =
-        nodes.iter().flat_map(|node| of_node(node)).filter(|host| !host.is_loopback()).collect();
+    let hosts: BTreeSet<_> = nodes
+        .iter()
+        .flat_map(|node| of_node(node))
+        .filter(|host| !host.is_loopback())
+        .collect();
     hosts.len() <= 1
 }
 

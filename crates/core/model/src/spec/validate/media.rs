@@ -12,15 +12,26 @@ const PORT_MIN: u16 = 1_024;
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     check_range("media.ports", spec.media.ports, findings);
     if let Some(each) = spec.media.ports_each {
-        findings.number("media.ports_each", each.into(), MEDIA_PORTS_MIN.into()..=u16::MAX.into());
+        findings.number(
+            "media.ports_each",
+            each.into(),
+            MEDIA_PORTS_MIN.into()..=u16::MAX.into(),
+        );
     }
     check_given(spec, findings);
-    let floats = spec.sites.iter().any(|site| !site.witness && site.announce == AnnounceMode::Floating);
+    let floats = spec
+        .sites
+        .iter()
+        .any(|site| !site.witness && site.announce == AnnounceMode::Floating);
     // Where every site announces an address of its own, any two instances may use the same ports.
     if (floats || !spec.media.is_default())
         && let Err(error) = MediaPlan::of(spec)
     {
-        let remedy = if spec.media.ports_each.is_some_and(|each| u32::from(each) > MEDIA_PORTS_MIN) {
+        let remedy = if spec
+            .media
+            .ports_each
+            .is_some_and(|each| u32::from(each) > MEDIA_PORTS_MIN)
+        {
             "enlarge `media.ports`, make `media.ports_each` smaller, or write `media_ports` for each upstream"
         } else {
             "enlarge `media.ports`, or write `media_ports` for each upstream"
@@ -30,7 +41,12 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let plan = MediaPlan::of(spec).unwrap_or_default();
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let taken = |port: &&u16| plan.iter().any(|(_, ports)| ports.all().contains(**port));
-        if let Some(port) = ip.ports.iter().find(taken).filter(|_| floats || spec.media.forward) {
+        if let Some(port) = ip
+            .ports
+            .iter()
+            .find(taken)
+            .filter(|_| floats || spec.media.forward)
+        {
             findings.add(
                 key("floating_ip", index, &ip.name, "ports"),
                 format!("{port} is among the ports for media"),
@@ -48,7 +64,9 @@ fn check_range(key: impl Into<String>, range: PortRange, findings: &mut Findings
         findings.add(
             key,
             format!("{range} is out of bounds"),
-            format!("use at least {MEDIA_PORTS_MIN} ports, from {PORT_MIN} upwards, as in `40000-40999`"),
+            format!(
+                "use at least {MEDIA_PORTS_MIN} ports, from {PORT_MIN} upwards, as in `40000-40999`"
+            ),
         );
     }
 }
@@ -56,10 +74,18 @@ fn check_range(key: impl Into<String>, range: PortRange, findings: &mut Findings
 /// Checks explicit ranges for overlaps. After sorting by start, it suffices to compare each range with the
 /// earlier one that ends last.
 fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
-    let place = |index: usize| key("upstream", index, &spec.upstreams[index].name, "media_ports");
+    let place = |index: usize| {
+        key(
+            "upstream",
+            index,
+            &spec.upstreams[index].name,
+            "media_ports",
+        )
+    };
     let given = spec.upstreams.iter().enumerate();
-    let mut given: Vec<_> =
-        given.filter_map(|(index, upstream)| Some((upstream.media_ports?, index))).collect();
+    let mut given: Vec<_> = given
+        .filter_map(|(index, upstream)| Some((upstream.media_ports?, index)))
+        .collect();
     given.sort_unstable();
     let mut furthest: Option<(PortRange, usize)> = None;
     for (range, index) in given {
@@ -78,14 +104,26 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
 }
 
 fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
-    if let Some(ip) = spec.floating_ips.iter().find(|ip| ip.provider == ProviderKind::Loopback) {
+    if let Some(ip) = spec
+        .floating_ips
+        .iter()
+        .find(|ip| ip.provider == ProviderKind::Loopback)
+    {
         findings.add(
             "media.forward",
-            format!("`{}` has the provider `loopback`, so it receives no packets from a network", ip.name),
+            format!(
+                "`{}` has the provider `loopback`, so it receives no packets from a network",
+                ip.name
+            ),
             "remove it, or let another provider move the address",
         );
     }
-    for (index, upstream) in spec.upstreams.iter().enumerate().filter(|(_, upstream)| !upstream.is_tcp()) {
+    for (index, upstream) in spec
+        .upstreams
+        .iter()
+        .enumerate()
+        .filter(|(_, upstream)| !upstream.is_tcp())
+    {
         let place = || key("upstream", index, &upstream.name, "address");
         let Ok(address) = upstream.address.parse::<SocketAddr>() else {
             findings.add(
@@ -95,11 +133,17 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
             );
             continue;
         };
-        let other = spec.floating_ips.iter().find(|ip| ip.address.is_ipv4() != address.is_ipv4());
+        let other = spec
+            .floating_ips
+            .iter()
+            .find(|ip| ip.address.is_ipv4() != address.is_ipv4());
         if let Some(ip) = other {
             findings.add(
                 place(),
-                format!("media for `{}` cannot be forwarded to it: one is IPv4 and one is IPv6", ip.name),
+                format!(
+                    "media for `{}` cannot be forwarded to it: one is IPv4 and one is IPv6",
+                    ip.name
+                ),
                 "write an address of the same family, or remove `media.forward`",
             );
         }
@@ -107,8 +151,16 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    for (index, site) in spec.sites.iter().enumerate().filter(|(_, site)| !site.witness) {
-        let on_network = spec.floating_ips.iter().any(|ip| ip.provider != ProviderKind::Loopback);
+    for (index, site) in spec
+        .sites
+        .iter()
+        .enumerate()
+        .filter(|(_, site)| !site.witness)
+    {
+        let on_network = spec
+            .floating_ips
+            .iter()
+            .any(|ip| ip.provider != ProviderKind::Loopback);
         if site.announce == AnnounceMode::Floating && on_network && !spec.media.forward {
             findings.add(
                 key("site", index, &site.name, "announce"),

@@ -19,7 +19,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     );
     unique(
         nodes().filter_map(|(index, node)| {
-            Some((node.provider_server.as_ref()?, key("node", index, &node.name, "provider_server")))
+            Some((
+                node.provider_server.as_ref()?,
+                key("node", index, &node.name, "provider_server"),
+            ))
         }),
         "run one node on each server: a provider routes to a server, and cannot distinguish its nodes",
         findings,
@@ -29,11 +32,20 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
     for prefix in &spec.proxy.proxy_protocol_from {
         let of_node = |node: &&NodeSpec| {
-            let own = node.http.iter().chain(&node.https).chain([&node.peer, &node.api]);
+            let own = node
+                .http
+                .iter()
+                .chain(&node.https)
+                .chain([&node.peer, &node.api]);
             own.map(SocketAddr::ip).any(|own| prefix.contains(own))
         };
         // A prefix that covers all addresses gets a warning instead.
-        if let Some(node) = spec.nodes.iter().find(of_node).filter(|_| !prefix.is_everything()) {
+        if let Some(node) = spec
+            .nodes
+            .iter()
+            .find(of_node)
+            .filter(|_| !prefix.is_everything())
+        {
             findings.add(
                 "proxy.proxy_protocol_from",
                 format!(
@@ -48,10 +60,18 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         return;
     }
     if !spec.nodes.iter().any(|node| node.kind.votes()) {
-        findings.add("node", "no node has a vote", "add nodes of kind `proxy` or `witness`");
+        findings.add(
+            "node",
+            "no node has a vote",
+            "add nodes of kind `proxy` or `witness`",
+        );
     }
     if !spec.nodes.iter().any(|node| node.kind.may_own()) {
-        findings.add("node", "no node may own a floating IP", "add a node of kind `proxy`");
+        findings.add(
+            "node",
+            "no node may own a floating IP",
+            "add a node of kind `proxy`",
+        );
     }
 }
 
@@ -78,9 +98,13 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         ),
         Some(_) => {}
     }
-    let mut routed = spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls());
+    let mut routed = spec
+        .floating_ips
+        .iter()
+        .filter(|ip| ip.provider.needs_calls());
     if node.provider_server.is_none()
-        && let Some(ip) = routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))
+        && let Some(ip) =
+            routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))
     {
         findings.add(
             key("provider_server"),
@@ -114,7 +138,11 @@ fn check_address(key: &str, address: SocketAddr, findings: &mut Findings) {
     }
     // A listener on every address would also answer for floating IPs that another node owns.
     if let Some(why) = unusable(address.ip()) {
-        findings.add(key, format!("{} {why}", address.ip()), "write the node's own address");
+        findings.add(
+            key,
+            format!("{} {why}", address.ip()),
+            "write the node's own address",
+        );
     }
 }
 
@@ -130,10 +158,11 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "make the number of voters odd, with a witness at a third site",
         );
     }
-    let voting_sites = spec
-        .sites
-        .iter()
-        .filter(|site| spec.nodes.iter().any(|node| node.site == site.name && node.kind.votes()));
+    let voting_sites = spec.sites.iter().filter(|site| {
+        spec.nodes
+            .iter()
+            .any(|node| node.site == site.name && node.kind.votes())
+    });
     if voting_sites.count() < 3 {
         findings.add(
             "node",

@@ -32,7 +32,12 @@ fn check_drills(drills: &DrillsSpec, findings: &mut Findings) {
         let problem = format!("there are {count}, at most {WINDOWS_MAX} are allowed");
         findings.add("drills.blocked", problem, "use fewer and longer windows");
     }
-    for (number, window) in drills.blocked.iter().enumerate().filter(|(_, window)| window.from == window.to) {
+    for (number, window) in drills
+        .blocked
+        .iter()
+        .enumerate()
+        .filter(|(_, window)| window.from == window.to)
+    {
         findings.add(
             format!("drills.blocked[{}]", number + 1),
             format!("it begins and ends at {}", window.from),
@@ -57,13 +62,21 @@ fn check_health(health: &HealthSpec, findings: &mut Findings) {
     findings.number("health.fall", health.fall.into(), 1..=100);
     findings.number("health.eject_after", health.eject_after.into(), 0..=10_000);
     findings.duration("health.eject_for", health.eject_for, 100 * MS..=HOUR);
-    findings.duration("health.slow_start", health.slow_start, Duration::ZERO..=HOUR);
+    findings.duration(
+        "health.slow_start",
+        health.slow_start,
+        Duration::ZERO..=HOUR,
+    );
 }
 
 fn check_sessions(sessions: &SessionsSpec, findings: &mut Findings) {
     match (sessions.store, &sessions.url) {
         (SessionStoreKind::Redis, None) => {
-            findings.add("sessions.url", "it is missing", "write `url = \"redis://HOST:PORT/DB\"`");
+            findings.add(
+                "sessions.url",
+                "it is missing",
+                "write `url = \"redis://HOST:PORT/DB\"`",
+            );
         }
         (SessionStoreKind::Redis, Some(url)) => {
             check_redis_url("sessions.url", url, findings);
@@ -76,7 +89,11 @@ fn check_sessions(sessions: &SessionsSpec, findings: &mut Findings) {
         (SessionStoreKind::Embedded, None) => {}
     }
     findings.duration("sessions.room_ttl", sessions.room_ttl, SECOND..=30 * DAY);
-    findings.duration("sessions.placement_timeout", sessions.placement_timeout, MS..=5 * SECOND);
+    findings.duration(
+        "sessions.placement_timeout",
+        sessions.placement_timeout,
+        MS..=5 * SECOND,
+    );
 }
 
 pub(super) fn check_redis_url(key: &str, url: &str, findings: &mut Findings) {
@@ -105,7 +122,11 @@ fn redis_url(url: &str) -> Result<(), &'static str> {
     let (place, database) = rest.split_once('/').unwrap_or((rest, ""));
     host_and_port(place)?;
     let number = database.is_empty() || database.parse::<u16>().is_ok();
-    if number { Ok(()) } else { Err("the database is not a number") }
+    if number {
+        Ok(())
+    } else {
+        Err("the database is not a number")
+    }
 }
 
 fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings) {
@@ -117,32 +138,74 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
     if most > 0 && u64::from(policy.healthy_upstreams_min) > most {
         findings.add(
             "policy.healthy_upstreams_min",
-            format!("no site has {} upstreams, so none could ever take over", policy.healthy_upstreams_min),
+            format!(
+                "no site has {} upstreams, so none could ever take over",
+                policy.healthy_upstreams_min
+            ),
             format!("write at most {most}"),
         );
     }
-    findings.number("policy.failovers_max", policy.failovers_max.into(), 0..=10_000);
-    findings.duration("policy.failover_window", policy.failover_window, SECOND..=30 * DAY);
-    findings.duration("policy.drain_timeout", policy.drain_timeout, Duration::ZERO..=HOUR);
-    findings.duration("policy.pause_default", policy.pause_default, SECOND..=7 * DAY);
+    findings.number(
+        "policy.failovers_max",
+        policy.failovers_max.into(),
+        0..=10_000,
+    );
+    findings.duration(
+        "policy.failover_window",
+        policy.failover_window,
+        SECOND..=30 * DAY,
+    );
+    findings.duration(
+        "policy.drain_timeout",
+        policy.drain_timeout,
+        Duration::ZERO..=HOUR,
+    );
+    findings.duration(
+        "policy.pause_default",
+        policy.pause_default,
+        SECOND..=7 * DAY,
+    );
 }
 
 fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
-    findings.number("proxy.head_bytes_max", proxy.head_bytes_max.into(), 1_024..=1 << 20);
-    findings.duration("proxy.head_timeout", proxy.head_timeout, 100 * MS..=10 * MINUTE);
-    findings.duration("proxy.keep_alive_timeout", proxy.keep_alive_timeout, SECOND..=DAY);
-    findings.number("proxy.connections_max", proxy.connections_max.into(), 1..=10_000_000);
+    findings.number(
+        "proxy.head_bytes_max",
+        proxy.head_bytes_max.into(),
+        1_024..=1 << 20,
+    );
+    findings.duration(
+        "proxy.head_timeout",
+        proxy.head_timeout,
+        100 * MS..=10 * MINUTE,
+    );
+    findings.duration(
+        "proxy.keep_alive_timeout",
+        proxy.keep_alive_timeout,
+        SECOND..=DAY,
+    );
+    findings.number(
+        "proxy.connections_max",
+        proxy.connections_max.into(),
+        1..=10_000_000,
+    );
     for (key, prefixes) in [
         ("proxy.trusted_proxies", &proxy.trusted_proxies),
         ("proxy.proxy_protocol_from", &proxy.proxy_protocol_from),
     ] {
         if prefixes.len() > TRUSTED_MAX {
-            let problem = format!("there are {}, at most {TRUSTED_MAX} are allowed", prefixes.len());
+            let problem = format!(
+                "there are {}, at most {TRUSTED_MAX} are allowed",
+                prefixes.len()
+            );
             findings.add(key, problem, "use fewer and shorter prefixes");
         }
     }
     findings.number("proxy.retry_percent", proxy.retry_percent.into(), 0..=100);
-    findings.number("proxy.idle_per_upstream_max", proxy.idle_per_upstream_max.into(), 0..=10_000);
+    findings.number(
+        "proxy.idle_per_upstream_max",
+        proxy.idle_per_upstream_max.into(),
+        0..=10_000,
+    );
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
@@ -153,14 +216,24 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "write `false` when you trust the cluster's decisions",
         );
     }
-    if let Some(everybody) = spec.proxy.trusted_proxies.iter().find(|prefix| prefix.is_everything()) {
+    if let Some(everybody) = spec
+        .proxy
+        .trusted_proxies
+        .iter()
+        .find(|prefix| prefix.is_everything())
+    {
         findings.add(
             "proxy.trusted_proxies",
             format!("`{everybody}` trusts all clients: each client can forge its address"),
             "write the addresses of the proxies in front of these nodes only",
         );
     }
-    if let Some(everybody) = spec.proxy.proxy_protocol_from.iter().find(|prefix| prefix.is_everything()) {
+    if let Some(everybody) = spec
+        .proxy
+        .proxy_protocol_from
+        .iter()
+        .find(|prefix| prefix.is_everything())
+    {
         findings.add(
             "proxy.proxy_protocol_from",
             format!("`{everybody}` treats all clients as load balancers: each client can forge its address"),

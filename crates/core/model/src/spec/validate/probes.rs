@@ -16,7 +16,10 @@ pub fn probe_path(target: &str) -> Result<(), &'static str> {
         Err("a probe requests exactly one path")
     } else if query.len() > 1_024 {
         Err("the query is longer than 1024 bytes")
-    } else if !query.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#<>".contains(&byte)) {
+    } else if !query
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && !b"\"#<>".contains(&byte))
+    {
         Err("spaces, quotes, `#`, `<`, `>` and characters beyond ASCII must be percent-encoded")
     } else {
         Ok(())
@@ -36,12 +39,19 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
     let is_host = |host: &str| is_host_name(host) || host_and_port(host).is_ok();
     if let Some(host) = probe.host.as_deref().filter(|host| !is_host(host)) {
         let problem = format!("`{}` is not a host name", host.escape_debug());
-        findings.add(key("host"), problem, "write HOST or HOST:PORT, as in `meet.example.org`");
+        findings.add(
+            key("host"),
+            problem,
+            "write HOST or HOST:PORT, as in `meet.example.org`",
+        );
     }
     if let Some(port) = probe.port {
         findings.number(key("port"), port.into(), 1..=65_535);
     }
-    if probe.protocol.is_some_and(|protocol| kind == ProbeKind::Tcp || protocol == UpstreamProtocol::Tcp) {
+    if probe
+        .protocol
+        .is_some_and(|protocol| kind == ProbeKind::Tcp || protocol == UpstreamProtocol::Tcp)
+    {
         findings.add(
             key("protocol"),
             "only a probe with a request has one",
@@ -52,7 +62,9 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
     for status in probe.status.iter().take(STATUSES_MAX) {
         findings.number(key("status"), (*status).into(), 200..=599);
     }
-    if kind == ProbeKind::Tcp && (probe.path.is_some() || probe.host.is_some() || !probe.status.is_empty()) {
+    if kind == ProbeKind::Tcp
+        && (probe.path.is_some() || probe.host.is_some() || !probe.status.is_empty())
+    {
         let remedy = "remove `path`, `host` and `status`, or write `probe = \"http\"`";
         findings.add(key("probe"), "a `tcp` probe sends no request", remedy);
     }

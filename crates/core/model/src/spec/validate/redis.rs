@@ -25,15 +25,27 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(sentinel) = &redis.sentinel {
         if redis.url.is_some() || !redis.servers.is_empty() {
             let problem = "another source of Redis is configured too";
-            findings.add("redis.sentinel", problem, "keep one of url, [redis.sentinel] and [[redis.server]]");
+            findings.add(
+                "redis.sentinel",
+                problem,
+                "keep one of url, [redis.sentinel] and [[redis.server]]",
+            );
         }
         if sentinel.name.is_empty() || sentinel.name.contains(char::is_whitespace) {
             let problem = format!("`{}` is not a valid name", sentinel.name);
-            findings.add("redis.sentinel.name", problem, "write the NAME from `sentinel monitor NAME ...`");
+            findings.add(
+                "redis.sentinel.name",
+                problem,
+                "write the NAME from `sentinel monitor NAME ...`",
+            );
         }
         if !(1..=SENTINELS_MAX).contains(&sentinel.addresses.len()) {
             let problem = format!("there are {}", sentinel.addresses.len());
-            findings.add("redis.sentinel.addresses", problem, "write 1 to 9, as in [\"10.3.0.9:26379\"]");
+            findings.add(
+                "redis.sentinel.addresses",
+                problem,
+                "write 1 to 9, as in [\"10.3.0.9:26379\"]",
+            );
         }
     }
     if let Some(serve_stale) = redis.serve_stale {
@@ -41,7 +53,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
     findings.duration("redis.timeout", redis.timeout, SECOND / 2..=MINUTE);
     if redis.servers.len() > SERVERS_MAX {
-        let problem = format!("there are {}, at most {SERVERS_MAX} are allowed", redis.servers.len());
+        let problem = format!(
+            "there are {}, at most {SERVERS_MAX} are allowed",
+            redis.servers.len()
+        );
         findings.add("redis.server", problem, "one at each site is enough");
     }
     let servers = || redis.servers.iter().enumerate();
@@ -74,7 +89,12 @@ pub(super) fn key(index: usize, server: &RedisServerSpec, field: &str) -> String
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    if let Some(count @ 1..=2) = spec.redis.sentinel.as_ref().map(|sentinel| sentinel.addresses.len()) {
+    if let Some(count @ 1..=2) = spec
+        .redis
+        .sentinel
+        .as_ref()
+        .map(|sentinel| sentinel.addresses.len())
+    {
         findings.add(
             "redis.sentinel.addresses",
             format!("with {count} of them, the Sentinels have no majority after the loss of one, so Redis does not fail over"),
@@ -82,8 +102,10 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
     let servers = &spec.redis.servers;
-    let sites: BTreeSet<_> =
-        servers.iter().filter_map(|server| Some(&spec.node_named(&server.node)?.site)).collect();
+    let sites: BTreeSet<_> = servers
+        .iter()
+        .filter_map(|server| Some(&spec.node_named(&server.node)?.site))
+        .collect();
     if !servers.is_empty() && sites.len() < 2 {
         findings.add(
             "redis.server",

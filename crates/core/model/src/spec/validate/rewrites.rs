@@ -37,22 +37,41 @@ pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut
         if let Some(limit) = rewrite.limit {
             findings.number(format!("{key}.limit"), limit.into(), 1..=65_535);
         }
-        if rewrite.replace.as_ref().is_some_and(|text| text.len() > 1_024) {
-            findings.add(format!("{key}.replace"), "it is longer than 1024 bytes", "write a shorter text");
+        if rewrite
+            .replace
+            .as_ref()
+            .is_some_and(|text| text.len() > 1_024)
+        {
+            findings.add(
+                format!("{key}.replace"),
+                "it is longer than 1024 bytes",
+                "write a shorter text",
+            );
         }
     }
 }
 
 pub(super) fn check_prefix(key: &str, prefix: &str, findings: &mut Findings) {
-    let problem = if prefix.contains('*') { Err("a prefix has no `*`") } else { super::path_pattern(prefix) };
+    let problem = if prefix.contains('*') {
+        Err("a prefix has no `*`")
+    } else {
+        super::path_pattern(prefix)
+    };
     if let Err(problem) = problem {
-        findings.add(key, format!("`{}`: {problem}", prefix.escape_debug()), "write it as in `/api`");
+        findings.add(
+            key,
+            format!("`{}`: {problem}", prefix.escape_debug()),
+            "write it as in `/api`",
+        );
     }
 }
 
 pub(super) fn check_root(key: &str, root: &Path, findings: &mut Findings) {
     if !root.is_absolute() {
-        let problem = format!("`{}` is relative to each node process's working directory", root.display());
+        let problem = format!(
+            "`{}` is relative to each node process's working directory",
+            root.display()
+        );
         findings.add(key, problem, "write an absolute path");
     }
 }
@@ -78,10 +97,21 @@ pub(super) fn check_files(key: &str, files: &FilesSpec, findings: &mut Findings)
     let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(['/', '\0']);
     for name in files.index.iter().filter(|name| !is_name(name)) {
         let problem = format!("`{}` is not the name of a file", name.escape_debug());
-        findings.add(format!("{key}.index"), problem, "write it as in `index.html`");
+        findings.add(
+            format!("{key}.index"),
+            problem,
+            "write it as in `index.html`",
+        );
     }
-    let is_path = |text: &str| text.strip_prefix('/').is_some_and(|path| path.split('/').all(is_name));
-    for pattern in files.hide.iter().filter(|pattern| !is_name(pattern) && !is_path(pattern)) {
+    let is_path = |text: &str| {
+        text.strip_prefix('/')
+            .is_some_and(|path| path.split('/').all(is_name))
+    };
+    for pattern in files
+        .hide
+        .iter()
+        .filter(|pattern| !is_name(pattern) && !is_path(pattern))
+    {
         findings.add(
             format!("{key}.hide"),
             format!("`{}` is neither a name nor a path", pattern.escape_debug()),

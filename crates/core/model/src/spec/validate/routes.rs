@@ -17,13 +17,22 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each route its own name",
         findings,
     );
-    let known: BTreeSet<_> = spec.upstreams.iter().map(|upstream| &upstream.name).collect();
+    let known: BTreeSet<_> = spec
+        .upstreams
+        .iter()
+        .map(|upstream| &upstream.name)
+        .collect();
     for (index, route) in spec.routes.iter().enumerate() {
         check_route(index, route, &known, findings);
     }
 }
 
-fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>, findings: &mut Findings) {
+fn check_route(
+    index: usize,
+    route: &RouteSpec,
+    known: &BTreeSet<&UpstreamName>,
+    findings: &mut Findings,
+) {
     let key = |field: &str| key("route", index, &route.name, field);
     check_hosts(&key("hosts"), &route.hosts, findings);
     if let Err(problem) = path_pattern(&route.path) {
@@ -58,9 +67,10 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
     }
     super::error_pages::check(&key("error_pages"), &route.error_pages, findings);
     check_direct_response(&key, route, findings);
-    for (field, edits) in
-        [("request_headers", &route.request_headers), ("response_headers", &route.response_headers)]
-    {
+    for (field, edits) in [
+        ("request_headers", &route.request_headers),
+        ("response_headers", &route.response_headers),
+    ] {
         let count = edits.remove.len()
             + edits.set.len()
             + edits.add.len()
@@ -75,7 +85,10 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
         }
     }
     if route.compress.len() > 2
-        || route.compress.first().is_some_and(|first| route.compress[1..].contains(first))
+        || route
+            .compress
+            .first()
+            .is_some_and(|first| route.compress[1..].contains(first))
     {
         findings.add(
             key("compress"),
@@ -88,27 +101,55 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
         if !(1..=64).contains(&parameter.len()) || !parameter.bytes().all(plain) {
             findings.add(
                 key("room_query"),
-                format!("`{}` is not the name of a query parameter", parameter.escape_debug()),
+                format!(
+                    "`{}` is not the name of a query parameter",
+                    parameter.escape_debug()
+                ),
                 "write 1 to 64 letters, digits, `-`, `_`, `.` or `~`, as in `roomId`",
             );
         }
     }
     check_room_path(&key("room_path"), route, findings);
-    findings.duration(key("connect_timeout"), route.connect_timeout, 10 * MS..=MINUTE);
-    findings.duration(key("response_timeout"), route.response_timeout, 10 * MS..=HOUR);
-    findings.duration(key("body_idle_timeout"), route.body_idle_timeout, 10 * MS..=HOUR);
-    findings.duration(key("tunnel_idle_timeout"), route.tunnel_idle_timeout, SECOND..=7 * DAY);
+    findings.duration(
+        key("connect_timeout"),
+        route.connect_timeout,
+        10 * MS..=MINUTE,
+    );
+    findings.duration(
+        key("response_timeout"),
+        route.response_timeout,
+        10 * MS..=HOUR,
+    );
+    findings.duration(
+        key("body_idle_timeout"),
+        route.body_idle_timeout,
+        10 * MS..=HOUR,
+    );
+    findings.duration(
+        key("tunnel_idle_timeout"),
+        route.tunnel_idle_timeout,
+        SECOND..=7 * DAY,
+    );
 }
 
 fn check_room_path(key: &str, route: &RouteSpec, findings: &mut Findings) {
-    let Some(written) = &route.room_path else { return };
-    let is_valid =
-        |prefix: &&str| prefix.ends_with('/') && !prefix.contains('{') && path_pattern(prefix).is_ok();
+    let Some(written) = &route.room_path else {
+        return;
+    };
+    let is_valid = |prefix: &&str| {
+        prefix.ends_with('/') && !prefix.contains('{') && path_pattern(prefix).is_ok()
+    };
     let Some(prefix) = route.room_path_prefix().filter(is_valid) else {
-        let problem = format!("`{}` is not a path that ends with `/{{room}}`", written.escape_debug());
+        let problem = format!(
+            "`{}` is not a path that ends with `/{{room}}`",
+            written.escape_debug()
+        );
         return findings.add(key, problem, "write it as in `/doc/{room}`");
     };
-    let covers = route.path.strip_suffix('*').is_some_and(|start| prefix.starts_with(start));
+    let covers = route
+        .path
+        .strip_suffix('*')
+        .is_some_and(|start| prefix.starts_with(start));
     if !covers && !route.path.starts_with(prefix) {
         findings.add(
             key,
@@ -125,7 +166,11 @@ fn check_path_handling(key: &impl Fn(&str) -> String, route: &RouteSpec, finding
         && let Err(problem) = PathGlob::try_from(route.path.clone())
     {
         let problem = format!("`{}`: {problem}", route.path);
-        findings.add(key("path"), problem, "write the path in its plain form, or remove `normalize_path`");
+        findings.add(
+            key("path"),
+            problem,
+            "write the path in its plain form, or remove `normalize_path`",
+        );
     }
     if let Some(prefix) = &route.strip_prefix {
         rewrites::check_prefix(&key("strip_prefix"), prefix, findings);
@@ -145,16 +190,40 @@ fn check_path_handling(key: &impl Fn(&str) -> String, route: &RouteSpec, finding
 
 /// Checks that the route gives a value to each of its variables.
 fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
-    if route.templates_outside_headers().flat_map(Template::variables).any(|it| *it == Variable::Upstream) {
+    if route
+        .templates_outside_headers()
+        .flat_map(Template::variables)
+        .any(|it| *it == Variable::Upstream)
+    {
         let remedy = "use it only in `request_headers` and `response_headers`";
-        findings.add(key("name"), "`{upstream}` has no value before an upstream is chosen", remedy);
+        findings.add(
+            key("name"),
+            "`{upstream}` has no value before an upstream is chosen",
+            remedy,
+        );
     }
-    let regexes = route.matches.required_tables().into_iter().filter_map(|table| table.path_regex.as_ref());
-    let groups = regexes.map(|regex| regex.compiled().captures_len()).max().unwrap_or(0);
-    let is_missing = |it: &&Variable| matches!(it, Variable::Capture(group) if usize::from(*group) >= groups);
-    if let Some(variable) = route.templates().flat_map(Template::variables).find(is_missing) {
+    let regexes = route
+        .matches
+        .required_tables()
+        .into_iter()
+        .filter_map(|table| table.path_regex.as_ref());
+    let groups = regexes
+        .map(|regex| regex.compiled().captures_len())
+        .max()
+        .unwrap_or(0);
+    let is_missing =
+        |it: &&Variable| matches!(it, Variable::Capture(group) if usize::from(*group) >= groups);
+    if let Some(variable) = route
+        .templates()
+        .flat_map(Template::variables)
+        .find(is_missing)
+    {
         let remedy = "write a regular expression with that group, as in `^/old/(.*)`";
-        findings.add(key("match.path_regex"), format!("it has no group for `{{{variable}}}`"), remedy);
+        findings.add(
+            key("match.path_regex"),
+            format!("it has no group for `{{{variable}}}`"),
+            remedy,
+        );
     }
 }
 
@@ -165,8 +234,15 @@ fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
         // RFC 9110 section 7.8.
         let (name, version) = protocol.split_once('/').unwrap_or((protocol, "1"));
         if !is_token(name) || !is_token(version) {
-            let problem = format!("`{}` is not the name of a protocol", protocol.escape_debug());
-            findings.add(key("upgrades"), problem, "write it as in `tcp` or `SPDY/3.1`, or `*` for any");
+            let problem = format!(
+                "`{}` is not the name of a protocol",
+                protocol.escape_debug()
+            );
+            findings.add(
+                key("upgrades"),
+                problem,
+                "write it as in `tcp` or `SPDY/3.1`, or `*` for any",
+            );
         } else if name.eq_ignore_ascii_case("h2c") {
             findings.add(
                 key("upgrades"),
@@ -176,16 +252,28 @@ fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
         }
     }
     if route.hash_key.is_some() && route.balance != Balance::IpHash {
-        findings.add(key("hash_key"), "this `balance` uses no hash", "remove one of the two keys");
+        findings.add(
+            key("hash_key"),
+            "this `balance` uses no hash",
+            "remove one of the two keys",
+        );
     }
-    findings.count(&key("eject_status"), route.eject_status.len(), 0..=EDITS_MAX);
+    findings.count(
+        &key("eject_status"),
+        route.eject_status.len(),
+        0..=EDITS_MAX,
+    );
     if let Some(latency) = route.eject_latency {
         findings.duration(key("eject_latency"), latency, MS..=HOUR);
     }
 }
 
 /// Checks that a route with a redirect or a fixed response has only one of them, and no upstreams.
-fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
+fn check_direct_response(
+    key: &impl Fn(&str) -> String,
+    route: &RouteSpec,
+    findings: &mut Findings,
+) {
     let (redirect, respond) = (route.redirect.as_ref(), route.respond.as_ref());
     if let Some(redirect) = redirect {
         if !matches!(redirect.status, 301 | 302 | 303 | 307 | 308) {
@@ -196,7 +284,11 @@ fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findi
             );
         }
         if redirect.to.parts().is_empty() {
-            findings.add(key("redirect.to"), "it is empty", "write the target, as in `https://{host}{uri}`");
+            findings.add(
+                key("redirect.to"),
+                "it is empty",
+                "write the target, as in `https://{host}{uri}`",
+            );
         }
     }
     if let Some(respond) = respond {
@@ -229,19 +321,35 @@ fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findi
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if spec.routes.is_empty() && spec.tcp_routes.is_empty() {
-        findings.add("route", "there are none: every request gets a 404", "add a [[route]]");
+        findings.add(
+            "route",
+            "there are none: every request gets a 404",
+            "add a [[route]]",
+        );
     }
     for (index, route) in spec.routes.iter().enumerate() {
-        let has_nginx_variable =
-            |to: String| ["$host", "$request_uri", "$scheme", "$uri"].iter().any(|name| to.contains(name));
-        if route.redirect.as_ref().is_some_and(|redirect| has_nginx_variable(redirect.to.to_string())) {
+        let has_nginx_variable = |to: String| {
+            ["$host", "$request_uri", "$scheme", "$uri"]
+                .iter()
+                .any(|name| to.contains(name))
+        };
+        if route
+            .redirect
+            .as_ref()
+            .is_some_and(|redirect| has_nginx_variable(redirect.to.to_string()))
+        {
             findings.add(
                 key("route", index, &route.name, "redirect.to"),
                 "variables of nginx are sent as plain text",
                 "write variables in braces, as in `https://{host}{uri}`",
             );
         }
-        warn_of_idle_keys(spec, &|field| key("route", index, &route.name, field), route, findings);
+        warn_of_idle_keys(
+            spec,
+            &|field| key("route", index, &route.name, field),
+            route,
+            findings,
+        );
         let follows = |other: &&RouteSpec| {
             other.sticky == Some(Sticky::Websocket) && other.upstreams == route.upstreams
         };
@@ -258,12 +366,18 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "write `sticky = \"websocket\"` here too",
             );
         }
-        let Some(earlier) = spec.routes[..index].iter().find(|earlier| covers(earlier, route)) else {
+        let Some(earlier) = spec.routes[..index]
+            .iter()
+            .find(|earlier| covers(earlier, route))
+        else {
             continue;
         };
         findings.add(
             key("route", index, &route.name, "path"),
-            format!("route `{}` comes first and matches all its requests", earlier.name),
+            format!(
+                "route `{}` comes first and matches all its requests",
+                earlier.name
+            ),
             "put the narrower route first",
         );
     }
@@ -285,22 +399,41 @@ fn warn_of_idle_keys(
                 .any(|at| at.port() == port)
     };
     // A trusted proxy may report any port.
-    for port in
-        route.matches.ports.iter().filter(|port| !is_served(**port) && spec.proxy.trusted_proxies.is_empty())
+    for port in route
+        .matches
+        .ports
+        .iter()
+        .filter(|port| !is_served(**port) && spec.proxy.trusted_proxies.is_empty())
     {
         let remedy = "add it to `ports` of the [[floating_ip]], and for HTTPS to `tls_ports` too";
-        findings.add(key("match.ports"), format!("no node listens at port {port}"), remedy);
+        findings.add(
+            key("match.ports"),
+            format!("no node listens at port {port}"),
+            remedy,
+        );
     }
-    if spec.health.eject_after == 0 && (!route.eject_status.is_empty() || route.eject_latency.is_some()) {
-        let field = if route.eject_status.is_empty() { "eject_latency" } else { "eject_status" };
-        findings.add(key(field), "ejection is disabled", "set `eject_after` under [health]");
+    if spec.health.eject_after == 0
+        && (!route.eject_status.is_empty() || route.eject_latency.is_some())
+    {
+        let field = if route.eject_status.is_empty() {
+            "eject_latency"
+        } else {
+            "eject_status"
+        };
+        findings.add(
+            key(field),
+            "ejection is disabled",
+            "set `eject_after` under [health]",
+        );
     }
 }
 
 /// Whether every request of the later route matches the earlier one.
 fn covers(earlier: &RouteSpec, later: &RouteSpec) -> bool {
-    let any = |route: &RouteSpec| route.hosts.is_empty() || route.hosts.iter().any(|host| host == "*");
-    let hosts = any(earlier) || (!any(later) && later.hosts.iter().all(|host| earlier.hosts.contains(host)));
+    let any =
+        |route: &RouteSpec| route.hosts.is_empty() || route.hosts.iter().any(|host| host == "*");
+    let hosts = any(earlier)
+        || (!any(later) && later.hosts.iter().all(|host| earlier.hosts.contains(host)));
     let path = match earlier.path.strip_suffix('*') {
         Some(beginning) => later.path.starts_with(beginning),
         None => later.path == earlier.path,

@@ -15,26 +15,47 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     );
     unique(
         sites().filter_map(|(index, site)| {
-            Some((site.announced_ip?, key("site", index, &site.name, "announced_ip")))
+            Some((
+                site.announced_ip?,
+                key("site", index, &site.name, "announced_ip"),
+            ))
         }),
         "give each site its own public address",
         findings,
     );
     if spec.media.forward && !spec.media.enabled {
-        findings.add("media.forward", "`media.enabled` is false", "remove one of the two keys");
+        findings.add(
+            "media.forward",
+            "`media.enabled` is false",
+            "remove one of the two keys",
+        );
     }
     if !spec.sites.is_empty() && spec.sites.iter().all(|site| site.witness) {
-        findings.add("site", "every site is a witness", "remove `witness` from the sites that serve traffic");
+        findings.add(
+            "site",
+            "every site is a witness",
+            "remove `witness` from the sites that serve traffic",
+        );
     }
     for (index, site) in sites() {
         let announced = key("site", index, &site.name, "announced_ip");
-        let has_upstreams = spec.http_upstreams().any(|upstream| upstream.site == site.name);
+        let has_upstreams = spec
+            .http_upstreams()
+            .any(|upstream| upstream.site == site.name);
         match site.announced_ip {
             Some(_) if site.witness => {
-                findings.add(announced, "a witness site serves no traffic", "remove it, or remove `witness`");
+                findings.add(
+                    announced,
+                    "a witness site serves no traffic",
+                    "remove it, or remove `witness`",
+                );
             }
             Some(_) if !spec.media.enabled => {
-                findings.add(announced, "`media.enabled` is false", "remove one of the two keys");
+                findings.add(
+                    announced,
+                    "`media.enabled` is false",
+                    "remove one of the two keys",
+                );
             }
             None if has_upstreams && !site.witness && spec.media.enabled => findings.add(
                 announced,
@@ -43,11 +64,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             ),
             Some(address) => {
                 if let Some(why) = unusable(address) {
-                    findings.add(announced, format!("{address} {why}"), "write the site's own address");
+                    findings.add(
+                        announced,
+                        format!("{address} {why}"),
+                        "write the site's own address",
+                    );
                 } else if let Some(ip) = spec.floating_ips.iter().find(|ip| ip.address == address) {
                     let problem = format!("{address} is the floating IP `{}`", ip.name);
-                    let remedy =
-                        "write the site's own address; `announce = \"floating\"` announces the floating one";
+                    let remedy = "write the site's own address; `announce = \"floating\"` announces the floating one";
                     findings.add(announced, problem, remedy);
                 }
             }
@@ -56,17 +80,31 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         if let Some(name) = &site.announced_name {
             let place = key("site", index, &site.name, "announced_name");
             if site.announced_ip.is_none() {
-                findings.add(place, "its address is missing", "write it as `announced_ip`");
+                findings.add(
+                    place,
+                    "its address is missing",
+                    "write it as `announced_ip`",
+                );
             } else if !is_host_name(name) || name.parse::<IpAddr>().is_ok() {
                 let problem = format!("`{}` is not the name of a host", name.escape_debug());
-                findings.add(place, problem, "write a name, as in `media.example.org`, or remove it");
+                findings.add(
+                    place,
+                    problem,
+                    "write a name, as in `media.example.org`, or remove it",
+                );
             }
         }
         if site.announce == AnnounceMode::Floating && !spec.media.enabled {
             let place = key("site", index, &site.name, "announce");
-            findings.add(place, "`media.enabled` is false", "remove one of the two keys");
+            findings.add(
+                place,
+                "`media.enabled` is false",
+                "remove one of the two keys",
+            );
         }
-        let may_own = spec.first_entrances().any(|ip| spec.owner_sites(ip).contains(&&site.name));
+        let may_own = spec
+            .first_entrances()
+            .any(|ip| spec.owner_sites(ip).contains(&&site.name));
         if site.announce == AnnounceMode::Floating && !site.witness && !may_own {
             findings.add(
                 key("site", index, &site.name, "announce"),
@@ -107,7 +145,12 @@ pub fn unreachable_announcements(spec: &ClusterSpec) -> Vec<Finding> {
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    let serving = || spec.sites.iter().enumerate().filter(|(_, site)| !site.witness);
+    let serving = || {
+        spec.sites
+            .iter()
+            .enumerate()
+            .filter(|(_, site)| !site.witness)
+    };
     if serving().count() == 1 {
         findings.add(
             "site",
@@ -120,11 +163,17 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         if let Some(address) = site.announced_ip.filter(|address| is_private(*address)) {
             findings.add(
                 key("site", index, &site.name, "announced_ip"),
-                format!("{address} is private, so only clients within your network get audio and video"),
+                format!(
+                    "{address} is private, so only clients within your network get audio and video"
+                ),
                 "write the site's public address, also behind NAT",
             );
         }
-        if !spec.upstreams.iter().any(|upstream| upstream.site == site.name) {
+        if !spec
+            .upstreams
+            .iter()
+            .any(|upstream| upstream.site == site.name)
+        {
             findings.add(
                 key("site", index, &site.name, "name"),
                 "the site has no upstreams: it can only relay to other sites",
@@ -153,11 +202,17 @@ mod tests {
         ] {
             let spec = toml::from_str(&samples::SPEC.replacen("192.0.2.10", address, 1)).unwrap();
             assert_eq!(
-                warnings(&spec).iter().any(|it| it.key.ends_with("announced_ip")),
+                warnings(&spec)
+                    .iter()
+                    .any(|it| it.key.ends_with("announced_ip")),
                 is_warned,
                 "{address}"
             );
-            assert_eq!(unreachable_announcements(&spec).len(), usize::from(is_unreachable), "{address}");
+            assert_eq!(
+                unreachable_announcements(&spec).len(),
+                usize::from(is_unreachable),
+                "{address}"
+            );
         }
         let named = from_toml(&samples::SPEC.replacen("192.0.2.10", "meet.example.org", 1));
         assert!(named.unwrap_err().to_string().contains("announced_name"));

@@ -22,7 +22,11 @@ pub(super) fn check_hosts(key: &str, hosts: &[String], findings: &mut Findings) 
         );
     }
     if hosts.len() > ROUTE_HOSTS_MAX {
-        findings.add(key, format!("more than {ROUTE_HOSTS_MAX} hosts"), "split the route");
+        findings.add(
+            key,
+            format!("more than {ROUTE_HOSTS_MAX} hosts"),
+            "split the route",
+        );
     }
 }
 
@@ -60,15 +64,26 @@ pub fn host_and_port(address: &str) -> Result<(), &'static str> {
     if !digits || port.starts_with('0') || port.parse::<u16>().is_err() {
         return Err("the port is not a number from 1 to 65535");
     }
-    if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        let v6: Ipv6Addr = inner.parse().map_err(|_| "there is no IPv6 address in the brackets")?;
+    if let Some(inner) = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+    {
+        let v6: Ipv6Addr = inner
+            .parse()
+            .map_err(|_| "there is no IPv6 address in the brackets")?;
         return usable(v6.into());
     }
     if host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
-        let v4: std::net::Ipv4Addr = host.parse().map_err(|_| "the host is not an IPv4 address")?;
+        let v4: std::net::Ipv4Addr = host
+            .parse()
+            .map_err(|_| "the host is not an IPv4 address")?;
         return usable(v4.into());
     }
-    if is_host_name(host) { Ok(()) } else { Err("the host is neither an address nor a name") }
+    if is_host_name(host) {
+        Ok(())
+    } else {
+        Err("the host is neither an address nor a name")
+    }
 }
 
 fn usable(address: IpAddr) -> Result<(), &'static str> {

@@ -17,20 +17,29 @@ type Problem = (&'static str, String, &'static str);
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("tcp_route", spec.tcp_routes.len(), 0..=TCP_ROUTES_MAX);
     let routes = || spec.tcp_routes.iter().enumerate().take(TCP_ROUTES_MAX);
-    let names = routes().map(|(index, route)| (&route.name, key("tcp_route", index, &route.name, "name")));
+    let names =
+        routes().map(|(index, route)| (&route.name, key("tcp_route", index, &route.name, "name")));
     unique(names, "give each route its own name", findings);
     for (index, route) in routes() {
         let key = |field| key("tcp_route", index, &route.name, field);
         check_hosts(&key("server_names"), &route.server_names, findings);
         findings.duration(key("connect_timeout"), route.connect_timeout, MS..=MINUTE);
         findings.duration(key("idle_timeout"), route.idle_timeout, SECOND..=365 * DAY);
-        let problems =
-            [port_problem(spec, route), condition_problem(spec, index, route), upstream_problem(spec, route)];
+        let problems = [
+            port_problem(spec, route),
+            condition_problem(spec, index, route),
+            upstream_problem(spec, route),
+        ];
         for (field, problem, remedy) in problems.into_iter().flatten() {
             findings.add(key(field), problem, remedy);
         }
     }
-    let of_tcp: BTreeSet<_> = spec.upstreams.iter().filter(|it| it.is_tcp()).map(|it| &it.name).collect();
+    let of_tcp: BTreeSet<_> = spec
+        .upstreams
+        .iter()
+        .filter(|it| it.is_tcp())
+        .map(|it| &it.name)
+        .collect();
     for (index, route) in spec.routes.iter().enumerate() {
         if let Some(name) = route.upstreams.iter().find(|name| of_tcp.contains(name)) {
             let remedy = "use it in a [[tcp_route]], or remove its `protocol`";
@@ -45,44 +54,68 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 
 /// Returns for each listener at a port whether it uses TLS.
 fn listeners(spec: &ClusterSpec, port: u16) -> BTreeSet<bool> {
-    let floating = spec.floating_ips.iter().filter(|ip| ip.ports.contains(&port));
-    let has_port = |addresses: &[SocketAddr]| addresses.iter().any(|address| address.port() == port);
-    let own = spec.nodes.iter().flat_map(|node| [(&node.http, false), (&node.https, true)]);
+    let floating = spec
+        .floating_ips
+        .iter()
+        .filter(|ip| ip.ports.contains(&port));
+    let has_port =
+        |addresses: &[SocketAddr]| addresses.iter().any(|address| address.port() == port);
+    let own = spec
+        .nodes
+        .iter()
+        .flat_map(|node| [(&node.http, false), (&node.https, true)]);
     let own = own.filter_map(|(addresses, is_tls)| has_port(addresses).then_some(is_tls));
-    floating.map(|ip| ip.tls_ports.contains(&port)).chain(own).collect()
+    floating
+        .map(|ip| ip.tls_ports.contains(&port))
+        .chain(own)
+        .collect()
 }
 
 fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     let (port, listeners) = (route.port, listeners(spec, route.port));
-    let is_probed = spec.floating_ips.iter().any(|ip| ip.probe_port() == Some(port))
-        || spec.nodes.iter().any(|node| node.http.first().is_some_and(|address| address.port() == port));
-    let has_tls_keys = route.tls.is_some() || !route.server_names.is_empty() || !route.alpn.is_empty();
-    Some(match (listeners.contains(&false), listeners.contains(&true)) {
-        (false, false) => {
-            ("port", format!("no node listens at port {port}"), "add it to `ports` of the [[floating_ip]]")
-        }
-        (true, true) => (
-            "port",
-            format!("port {port} uses TLS at some addresses only"),
-            "use it in one way, or choose another port",
-        ),
-        (true, false) if is_probed => (
-            "port",
-            format!("{port} is the first port without TLS, at which the cluster verifies an address by HTTP"),
-            "write an HTTP port before it, as in `ports = [80, 5432]`",
-        ),
-        (true, false) if has_tls_keys => (
-            "port",
-            format!("port {port} does not use TLS, so the nodes read no server name there"),
-            "add it to `tls_ports`, or remove `tls`, `server_names` and `alpn`",
-        ),
-        (false, true) if route.tls.is_none() => (
-            "tls",
-            format!("missing, and port {port} uses TLS"),
-            "write `terminate` if the upstreams expect cleartext, or `pass` if they have the certificate",
-        ),
-        _ => return None,
-    })
+    let is_probed = spec
+        .floating_ips
+        .iter()
+        .any(|ip| ip.probe_port() == Some(port))
+        || spec.nodes.iter().any(|node| {
+            node.http
+                .first()
+                .is_some_and(|address| address.port() == port)
+        });
+    let has_tls_keys =
+        route.tls.is_some() || !route.server_names.is_empty() || !route.alpn.is_empty();
+    Some(
+        match (listeners.contains(&false), listeners.contains(&true)) {
+            (false, false) => (
+                "port",
+                format!("no node listens at port {port}"),
+                "add it to `ports` of the [[floating_ip]]",
+            ),
+            (true, true) => (
+                "port",
+                format!("port {port} uses TLS at some addresses only"),
+                "use it in one way, or choose another port",
+            ),
+            (true, false) if is_probed => (
+                "port",
+                format!(
+                    "{port} is the first port without TLS, at which the cluster verifies an address by HTTP"
+                ),
+                "write an HTTP port before it, as in `ports = [80, 5432]`",
+            ),
+            (true, false) if has_tls_keys => (
+                "port",
+                format!("port {port} does not use TLS, so the nodes read no server name there"),
+                "add it to `tls_ports`, or remove `tls`, `server_names` and `alpn`",
+            ),
+            (false, true) if route.tls.is_none() => (
+                "tls",
+                format!("missing, and port {port} uses TLS"),
+                "write `terminate` if the upstreams expect cleartext, or `pass` if they have the certificate",
+            ),
+            _ => return None,
+        },
+    )
 }
 
 fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> Option<Problem> {
@@ -95,13 +128,29 @@ fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> 
             && includes(&earlier.alpn, &route.alpn)
     };
     if spec.routes.iter().any(|other| other.name == route.name) {
-        Some(("name", "a [[route]] has the same name".to_owned(), "give each route its own name"))
-    } else if route.alpn.iter().any(|name| !(1..=ALPN_BYTES_MAX).contains(&name.len())) {
-        Some(("alpn", "a protocol has 1 to 255 bytes".to_owned(), "write names such as `stun.turn`"))
+        Some((
+            "name",
+            "a [[route]] has the same name".to_owned(),
+            "give each route its own name",
+        ))
+    } else if route
+        .alpn
+        .iter()
+        .any(|name| !(1..=ALPN_BYTES_MAX).contains(&name.len()))
+    {
+        Some((
+            "alpn",
+            "a protocol has 1 to 255 bytes".to_owned(),
+            "write names such as `stun.turn`",
+        ))
     } else {
         let earlier = spec.tcp_routes[..index].iter().find(covers)?;
         let problem = format!("`{}` takes all its connections", earlier.name);
-        Some(("port", problem, "choose another port, or write the narrower route first"))
+        Some((
+            "port",
+            problem,
+            "choose another port, or write the narrower route first",
+        ))
     }
 }
 
@@ -135,7 +184,10 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         let key = |field| key("tcp_route", index, &route.name, field);
         let only_connects =
             |upstream: &&UpstreamSpec| upstream.probe_overrides().probe == Some(ProbeKind::Tcp);
-        let mut upstreams = route.upstreams.iter().filter_map(|name| spec.upstream(name));
+        let mut upstreams = route
+            .upstreams
+            .iter()
+            .filter_map(|name| spec.upstream(name));
         if let Some(upstream) = upstreams.find(only_connects).filter(|_| route.primary_only) {
             findings.add(
                 key("primary_only"),
@@ -145,9 +197,13 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         }
         let is_web_host =
             |name: &String| name == "*" || spec.routes.iter().any(|web| web.hosts.contains(name));
-        let takes_web_host = route.server_names.is_empty() || route.server_names.iter().any(is_web_host);
-        let takes_browsers =
-            route.alpn.is_empty() || route.alpn.iter().any(|name| name == "h2" || name == "http/1.1");
+        let takes_web_host =
+            route.server_names.is_empty() || route.server_names.iter().any(is_web_host);
+        let takes_browsers = route.alpn.is_empty()
+            || route
+                .alpn
+                .iter()
+                .any(|name| name == "h2" || name == "http/1.1");
         if route.port == 443
             && route.tls.is_some()
             && takes_web_host
@@ -162,10 +218,23 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
     }
-    for (index, upstream) in spec.upstreams.iter().enumerate().filter(|(_, upstream)| upstream.is_tcp()) {
-        if !spec.tcp_routes.iter().any(|route| route.upstreams.contains(&upstream.name)) {
+    for (index, upstream) in spec
+        .upstreams
+        .iter()
+        .enumerate()
+        .filter(|(_, upstream)| upstream.is_tcp())
+    {
+        if !spec
+            .tcp_routes
+            .iter()
+            .any(|route| route.upstreams.contains(&upstream.name))
+        {
             let key = key("upstream", index, &upstream.name, "protocol");
-            findings.add(key, "no [[tcp_route]] names this upstream, so it gets no clients", "add it to one");
+            findings.add(
+                key,
+                "no [[tcp_route]] names this upstream, so it gets no clients",
+                "add it to one",
+            );
         }
     }
 }
@@ -179,23 +248,41 @@ mod tests {
     /// Returns the errors and warnings about TCP routes.
     fn findings(routes: &str) -> String {
         let example = include_str!("../../../../../../deploy/example/cluster.toml");
-        let upstream = "[[upstream]]\nname = 'pg'\nsite = 'gra'\naddress = '10.1.0.5:5432'\nprotocol = 'tcp'";
+        let upstream =
+            "[[upstream]]\nname = 'pg'\nsite = 'gra'\naddress = '10.1.0.5:5432'\nprotocol = 'tcp'";
         let mut spec = stored_from_toml(&format!("{example}\n{upstream}\n{routes}")).unwrap();
-        (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) = (vec![80, 443, 5432], vec![443]);
-        let all = validate::check(&spec).into_iter().chain(validate::warnings(&spec));
-        let all = all.map(|finding| finding.to_string()).filter(|line| line.contains("tcp"));
+        (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) =
+            (vec![80, 443, 5432], vec![443]);
+        let all = validate::check(&spec)
+            .into_iter()
+            .chain(validate::warnings(&spec));
+        let all = all
+            .map(|finding| finding.to_string())
+            .filter(|line| line.contains("tcp"));
         all.collect::<Vec<_>>().join("\n")
     }
 
     #[test]
     fn each_wrong_combination_is_named() {
-        let (tls, other) = (ROUTE.replace("5432", "443"), ROUTE.replace("'db'", "'other'"));
+        let (tls, other) = (
+            ROUTE.replace("5432", "443"),
+            ROUTE.replace("'db'", "'other'"),
+        );
         assert_eq!(findings(ROUTE), "");
-        assert_eq!(findings(&format!("{tls}tls = 'pass'\nalpn = ['stun.turn']")), "");
+        assert_eq!(
+            findings(&format!("{tls}tls = 'pass'\nalpn = ['stun.turn']")),
+            ""
+        );
         for (text, problem) in [
-            (ROUTE.replace("5432", "5433"), "no node listens at port 5433"),
+            (
+                ROUTE.replace("5432", "5433"),
+                "no node listens at port 5433",
+            ),
             (ROUTE.replace("5432", "80"), "verifies an address by HTTP"),
-            (format!("{ROUTE}server_names = ['db.example.org']"), "does not use TLS"),
+            (
+                format!("{ROUTE}server_names = ['db.example.org']"),
+                "does not use TLS",
+            ),
             (tls.clone(), "missing, and port 443 uses TLS"),
             (format!("{tls}tls = 'pass'"), "also takes the HTTPS clients"),
             (format!("{tls}tls = 'pass'\nalpn = ['']"), "1 to 255 bytes"),
@@ -203,12 +290,25 @@ mod tests {
             (ROUTE.replace("'pg'", ""), "there are none"),
             (ROUTE.replace("'pg'", "'gone'"), "no upstream `gone`"),
             (ROUTE.replace("'pg'", "'gra-meet-1'"), "is an HTTP upstream"),
-            (format!("{ROUTE}primary_only = true"), "a replica allows too"),
-            (format!("{ROUTE}{other}primary_only = true"), "also belongs to a route with"),
-            (format!("{ROUTE}[[route]]\nname = 'web2'\nupstreams = ['pg']"), "has the protocol `tcp`"),
+            (
+                format!("{ROUTE}primary_only = true"),
+                "a replica allows too",
+            ),
+            (
+                format!("{ROUTE}{other}primary_only = true"),
+                "also belongs to a route with",
+            ),
+            (
+                format!("{ROUTE}[[route]]\nname = 'web2'\nupstreams = ['pg']"),
+                "has the protocol `tcp`",
+            ),
             (String::new(), "gets no clients"),
         ] {
-            assert!(findings(&text).contains(problem), "{problem}: {}", findings(&text));
+            assert!(
+                findings(&text).contains(problem),
+                "{problem}: {}",
+                findings(&text)
+            );
         }
     }
 }

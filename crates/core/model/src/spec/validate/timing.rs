@@ -26,12 +26,23 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if findings.0.len() > before {
         return; // the inequalities below are meaningless for invalid values
     }
-    for rule in spec.timing().inequalities().into_iter().filter(|rule| !rule.holds) {
+    for rule in spec
+        .timing()
+        .inequalities()
+        .into_iter()
+        .filter(|rule| !rule.holds)
+    {
         let (low, high) = (HumanDuration(rule.low), HumanDuration(rule.high));
         findings.add(
             "timing",
-            format!("`{}` does not hold: {low} is not below {high}; {}", rule.rule, rule.why),
-            format!("change one of them, or remove [timing] to use the values of profile `{}`", spec.profile),
+            format!(
+                "`{}` does not hold: {low} is not below {high}; {}",
+                rule.rule, rule.why
+            ),
+            format!(
+                "change one of them, or remove [timing] to use the values of profile `{}`",
+                spec.profile
+            ),
         );
     }
 }

@@ -16,14 +16,27 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("upstream", spec.upstreams.len(), 0..=UPSTREAMS_MAX);
-    let dynamic = spec.upstreams.iter().filter(|upstream| upstream.dynamic).count();
+    let dynamic = spec
+        .upstreams
+        .iter()
+        .filter(|upstream| upstream.dynamic)
+        .count();
     if dynamic > DYNAMIC_MAX {
         let problem = format!("{dynamic} are dynamic, and at most {DYNAMIC_MAX} are allowed");
-        findings.add("upstream", problem, "write an [[upstream]] for each address of the others");
+        findings.add(
+            "upstream",
+            problem,
+            "write an [[upstream]] for each address of the others",
+        );
     }
     let upstreams = || spec.upstreams.iter().enumerate();
     unique(
-        upstreams().map(|(index, upstream)| (&upstream.name, key("upstream", index, &upstream.name, "name"))),
+        upstreams().map(|(index, upstream)| {
+            (
+                &upstream.name,
+                key("upstream", index, &upstream.name, "name"),
+            )
+        }),
         "give each upstream its own name",
         findings,
     );
@@ -31,7 +44,12 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let named = address_holders(&spec.upstreams)
         .filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
     unique(
-        named.map(|(index, upstream)| (&upstream.address, key("upstream", index, &upstream.name, "address"))),
+        named.map(|(index, upstream)| {
+            (
+                &upstream.address,
+                key("upstream", index, &upstream.name, "address"),
+            )
+        }),
         "give each upstream its own address",
         findings,
     );
@@ -40,7 +58,12 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
-fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, findings: &mut Findings) {
+fn check_upstream(
+    spec: &ClusterSpec,
+    index: usize,
+    upstream: &UpstreamSpec,
+    findings: &mut Findings,
+) {
     let key = |field| key("upstream", index, &upstream.name, field);
     match spec.site(&upstream.site) {
         None => findings.add(
@@ -62,7 +85,13 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
         findings.duration(key("keep_alive_timeout"), timeout, MS..=HOUR);
     }
     if let Some(path) = unix_socket(&upstream.address) {
-        check_socket(spec, upstream, path.as_os_str().len(), &key("address"), findings);
+        check_socket(
+            spec,
+            upstream,
+            path.as_os_str().len(),
+            &key("address"),
+            findings,
+        );
     } else if let Err(problem) = host_and_port(&upstream.address) {
         findings.add(
             key("address"),
@@ -79,9 +108,15 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
         &upstream.health,
         findings,
     );
-    if upstream.is_tcp() && (upstream.media_ports.is_some() || upstream.keep_alive_timeout.is_some()) {
+    if upstream.is_tcp()
+        && (upstream.media_ports.is_some() || upstream.keep_alive_timeout.is_some())
+    {
         let remedy = "remove `media_ports` and `keep_alive_timeout`";
-        findings.add(key("protocol"), "a `tcp` upstream has no media and no idle connections", remedy);
+        findings.add(
+            key("protocol"),
+            "a `tcp` upstream has no media and no idle connections",
+            remedy,
+        );
     }
     findings.number(key("weight"), upstream.weight.into(), 1..=1_000);
     if !upstream.tls.is_default() && !upstream.uses_tls() {
@@ -91,15 +126,26 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
             "write `protocol = \"https\"`, or remove `tls`",
         );
     }
-    if let Some(path) = upstream.tls.ca_file.as_ref().filter(|path| !path.is_absolute()) {
+    if let Some(path) = upstream
+        .tls
+        .ca_file
+        .as_ref()
+        .filter(|path| !path.is_absolute())
+    {
         findings.add(
             key("tls.ca_file"),
-            format!("`{}` is relative to each node process's working directory", path.display()),
+            format!(
+                "`{}` is relative to each node process's working directory",
+                path.display()
+            ),
             "write an absolute path",
         );
     }
-    if let Some(name) =
-        upstream.tls.name.as_ref().filter(|name| !is_host_name(name) && name.parse::<IpAddr>().is_err())
+    if let Some(name) = upstream
+        .tls
+        .name
+        .as_ref()
+        .filter(|name| !is_host_name(name) && name.parse::<IpAddr>().is_err())
     {
         findings.add(
             key("tls.name"),
@@ -116,23 +162,45 @@ fn check_socket(
     key: &str,
     findings: &mut Findings,
 ) {
-    if length > SOCKET_PATH_BYTES_MAX || !upstream.address.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let remedy = format!("write at most {SOCKET_PATH_BYTES_MAX} ASCII characters without spaces");
+    if length > SOCKET_PATH_BYTES_MAX
+        || !upstream.address.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        let remedy =
+            format!("write at most {SOCKET_PATH_BYTES_MAX} ASCII characters without spaces");
         findings.add(key, "this path cannot name a socket", remedy);
     }
     if upstream.dynamic || spec.health.probe_with(&upstream.health).port.is_some() {
-        findings.add(key, "a socket has no host name and no port", "remove `dynamic` and `health.port`");
+        findings.add(
+            key,
+            "a socket has no host name and no port",
+            "remove `dynamic` and `health.port`",
+        );
     }
     if upstream.protocol == UpstreamProtocol::Https && upstream.tls.name.is_none() {
-        findings.add(key, "a socket has no name for its certificate", "write `tls.name`");
+        findings.add(
+            key,
+            "a socket has no name for its certificate",
+            "write `tls.name`",
+        );
     }
 }
 
-fn check_dynamic(spec: &ClusterSpec, upstream: &UpstreamSpec, key: String, findings: &mut Findings) {
-    let floats = spec.site(&upstream.site).is_some_and(|site| site.announce == AnnounceMode::Floating);
+fn check_dynamic(
+    spec: &ClusterSpec,
+    upstream: &UpstreamSpec,
+    key: String,
+    findings: &mut Findings,
+) {
+    let floats = spec
+        .site(&upstream.site)
+        .is_some_and(|site| site.announce == AnnounceMode::Floating);
     if upstream.address.parse::<std::net::SocketAddr>().is_ok() {
         let problem = format!("`{}` has no name to resolve", upstream.address);
-        findings.add(key, problem, "write a host name in `address`, or remove `dynamic`");
+        findings.add(
+            key,
+            problem,
+            "write a host name in `address`, or remove `dynamic`",
+        );
     } else if (floats && !upstream.is_tcp()) || upstream.media_ports.is_some() {
         findings.add(
             key,
@@ -152,9 +220,16 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
     let addresses = address_holders(&spec.upstreams).map(|(index, upstream)| {
-        (upstream.address.to_ascii_lowercase(), key("upstream", index, &upstream.name, "address"))
+        (
+            upstream.address.to_ascii_lowercase(),
+            key("upstream", index, &upstream.name, "address"),
+        )
     });
-    unique(addresses, "host names ignore case, so give each upstream its own address", findings);
+    unique(
+        addresses,
+        "host names ignore case, so give each upstream its own address",
+        findings,
+    );
     for (index, upstream) in spec.upstreams.iter().enumerate() {
         if upstream.protocol == UpstreamProtocol::Https && !upstream.tls.verify {
             findings.add(

@@ -13,7 +13,9 @@ pub struct Cidr {
 
 /// Why a string is not a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an address prefix: write ADDRESS/LENGTH without host bits, as in `10.1.0.0/16`")]
+#[error(
+    "`{0}` is not an address prefix: write ADDRESS/LENGTH without host bits, as in `10.1.0.0/16`"
+)]
 pub struct CidrError(String);
 
 fn bits(address: IpAddr) -> (u128, u32) {
@@ -55,7 +57,11 @@ impl Cidr {
         }
         let ((base, width), (given, _)) = (bits(self.base), bits(to.ip()));
         let host_bits = width - u32::from(self.length);
-        let host_mask = if host_bits == 128 { u128::MAX } else { (1_u128 << host_bits) - 1 };
+        let host_mask = if host_bits == 128 {
+            u128::MAX
+        } else {
+            (1_u128 << host_bits) - 1
+        };
         let translated = base | (given & host_mask);
         let ip = if width == 32 {
             IpAddr::V4(u32::try_from(translated).ok()?.into())
@@ -81,7 +87,11 @@ impl FromStr for Cidr {
         let length: u8 = length.parse().map_err(|_| bad())?;
         let (value, width) = bits(base);
         let host_bits = width.checked_sub(u32::from(length)).ok_or_else(bad)?;
-        let host_mask = if host_bits == 128 { u128::MAX } else { (1_u128 << host_bits) - 1 };
+        let host_mask = if host_bits == 128 {
+            u128::MAX
+        } else {
+            (1_u128 << host_bits) - 1
+        };
         if value & host_mask != 0 {
             return Err(bad());
         }
@@ -116,7 +126,10 @@ mod tests {
         assert!(near.contains("127.7.2.9".parse().unwrap()));
         assert!(!near.contains("127.7.3.9".parse().unwrap()));
         let to = "127.7.2.9:80".parse().unwrap();
-        assert_eq!(far.translate(&near, to), Some("127.7.12.9:80".parse().unwrap()));
+        assert_eq!(
+            far.translate(&near, to),
+            Some("127.7.12.9:80".parse().unwrap())
+        );
         assert_eq!(near.translate(&far, to), None);
         assert!(cidr("::/0").contains("2001:db8::1".parse().unwrap()));
         for bad in ["10.0.0.1/8", "10.0.0.0/33", "x/8", "10.0.0.0"] {

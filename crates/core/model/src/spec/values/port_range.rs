@@ -20,7 +20,11 @@ pub struct PortRangeError(String);
 impl PortRange {
     /// Creates a range; `None` if it is empty or includes port 0.
     pub const fn new(first: u16, last: u16) -> Option<Self> {
-        if first == 0 || first > last { None } else { Some(Self { first, last }) }
+        if first == 0 || first > last {
+            None
+        } else {
+            Some(Self { first, last })
+        }
     }
 
     pub const fn first(self) -> u16 {

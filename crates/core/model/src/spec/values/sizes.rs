@@ -17,7 +17,9 @@ pub(crate) fn too_many_regexes(routes: &Value) -> Option<Finding> {
     let count = count_regexes(routes);
     (count > REGEXES_MAX).then(|| Finding {
         key: "route".to_owned(),
-        problem: format!("there are {count} regular expressions, and at most {REGEXES_MAX} are allowed"),
+        problem: format!(
+            "there are {count} regular expressions, and at most {REGEXES_MAX} are allowed"
+        ),
         remedy: "match with `hosts`, `path` or `paths`, or join alternatives with `|`".to_owned(),
     })
 }
@@ -37,21 +39,36 @@ fn count_regexes(value: &Value) -> usize {
 
 /// Returns the first list or text that is too long. `key` is the path of `value`.
 pub(crate) fn oversized(key: &str, value: &Value) -> Option<Finding> {
-    let finding = |problem, remedy| Some(Finding { key: key.to_owned(), problem, remedy });
-    let text_max = if key.contains(".files.hide[") { PATTERN_BYTES_MAX } else { TEXT_BYTES_MAX };
+    let finding = |problem, remedy| {
+        Some(Finding {
+            key: key.to_owned(),
+            problem,
+            remedy,
+        })
+    };
+    let text_max = if key.contains(".files.hide[") {
+        PATTERN_BYTES_MAX
+    } else {
+        TEXT_BYTES_MAX
+    };
     match value {
-        Value::String(text) if text.len() > text_max => {
-            finding(format!("it has {} bytes", text.len()), format!("write at most {text_max}"))
-        }
-        Value::Array(items) if items.len() > LIST_ENTRIES_MAX => {
-            finding(format!("there are {}", items.len()), format!("write at most {LIST_ENTRIES_MAX} entries"))
-        }
-        Value::Array(items) => {
-            items.iter().zip(1..).find_map(|(item, number)| oversized(&format!("{key}[{number}]"), item))
-        }
+        Value::String(text) if text.len() > text_max => finding(
+            format!("it has {} bytes", text.len()),
+            format!("write at most {text_max}"),
+        ),
+        Value::Array(items) if items.len() > LIST_ENTRIES_MAX => finding(
+            format!("there are {}", items.len()),
+            format!("write at most {LIST_ENTRIES_MAX} entries"),
+        ),
+        Value::Array(items) => items
+            .iter()
+            .zip(1..)
+            .find_map(|(item, number)| oversized(&format!("{key}[{number}]"), item)),
         Value::Object(table) => {
             let dot = if key.is_empty() { "" } else { "." };
-            table.iter().find_map(|(name, value)| oversized(&format!("{key}{dot}{name}"), value))
+            table
+                .iter()
+                .find_map(|(name, value)| oversized(&format!("{key}{dot}{name}"), value))
         }
         _ => None,
     }
@@ -83,7 +100,11 @@ mod tests {
         spec.routes = (0..REGEXES_MAX / 4).map(route).collect();
         assert_eq!(error(&spec), None);
         spec.routes.push(route(9_999));
-        assert!(error(&spec).unwrap().starts_with("route: there are 2004 regular expressions"));
+        assert!(
+            error(&spec)
+                .unwrap()
+                .starts_with("route: there are 2004 regular expressions")
+        );
     }
 
     #[test]
@@ -98,11 +119,16 @@ mod tests {
         );
 
         let mut spec = sound_spec();
-        let suffix =
-            |bytes| vec![toml::from_str(&format!("strip_suffix = '{}'", "x".repeat(bytes))).unwrap()];
+        let suffix = |bytes| {
+            vec![toml::from_str(&format!("strip_suffix = '{}'", "x".repeat(bytes))).unwrap()]
+        };
         spec.routes[0].rewrite = suffix(TEXT_BYTES_MAX);
         assert_eq!(error(&spec), None);
         spec.routes[0].rewrite = suffix(TEXT_BYTES_MAX + 1);
-        assert!(error(&spec).unwrap().starts_with("route[1].rewrite[1].strip_suffix: it has 16385 bytes"));
+        assert!(
+            error(&spec)
+                .unwrap()
+                .starts_with("route[1].rewrite[1].strip_suffix: it has 16385 bytes")
+        );
     }
 }

@@ -18,7 +18,11 @@ pub struct StatusPatternError;
 impl StatusPattern {
     /// Whether a status code matches.
     pub const fn matches(self, status: u16) -> bool {
-        if self.is_class { status / 100 == self.first / 100 } else { status == self.first }
+        if self.is_class {
+            status / 100 == self.first / 100
+        } else {
+            status == self.first
+        }
     }
 }
 
@@ -28,7 +32,10 @@ impl TryFrom<String> for StatusPattern {
     fn try_from(written: String) -> Result<Self, StatusPatternError> {
         let class = written.strip_suffix("xx").map(|digit| format!("{digit}00"));
         match class.as_ref().unwrap_or(&written).parse() {
-            Ok(first @ 200..=599) => Ok(Self { first, is_class: class.is_some() }),
+            Ok(first @ 200..=599) => Ok(Self {
+                first,
+                is_class: class.is_some(),
+            }),
             _ => Err(StatusPatternError),
         }
     }
@@ -36,6 +43,10 @@ impl TryFrom<String> for StatusPattern {
 
 impl From<StatusPattern> for String {
     fn from(pattern: StatusPattern) -> Self {
-        if pattern.is_class { format!("{}xx", pattern.first / 100) } else { pattern.first.to_string() }
+        if pattern.is_class {
+            format!("{}xx", pattern.first / 100)
+        } else {
+            pattern.first.to_string()
+        }
     }
 }

@@ -9,7 +9,10 @@ use twinsite_model::{Generation, Role, spec};
 #[test]
 fn no_command_replaces_a_missing_authority() {
     let home = tempfile::tempdir().unwrap();
-    let (folder, spec) = (ClusterFolder::at(home.path()), spec::from_toml(SPEC).unwrap());
+    let (folder, spec) = (
+        ClusterFolder::at(home.path()),
+        spec::from_toml(SPEC).unwrap(),
+    );
     founded(&folder);
     folder.store_spec(SPEC).unwrap();
     let own_key = home.path().join("people/ada/client.key");
@@ -17,10 +20,18 @@ fn no_command_replaces_a_missing_authority() {
     fs::remove_file(home.path().join("authority/ca.key")).unwrap();
     for _ in ["without the key", "without the authority's folder"] {
         folder.create_authority(&spec).unwrap();
-        assert!(matches!(folder.authority(&spec), Err(ClusterFolderError::NoAuthority(_))));
+        assert!(matches!(
+            folder.authority(&spec),
+            Err(ClusterFolderError::NoAuthority(_))
+        ));
         assert!(folder.certify(&spec, Role::Admin, &person("ada")).is_err());
         assert!(folder.restore(&person("ada"), None).is_err());
-        assert!(folder.rehearse_restore(&person("ada")).unwrap_err().contains("ca.key: not found"));
+        assert!(
+            folder
+                .rehearse_restore(&person("ada"))
+                .unwrap_err()
+                .contains("ca.key: not found")
+        );
         assert_eq!(read(&own_key).unwrap(), before);
         fs::remove_dir_all(home.path().join("authority")).ok();
     }
@@ -34,13 +45,25 @@ fn the_files_of_another_cluster_are_refused() {
     founded(&other);
     let caller = fs::read(founded(&own).hosts[0].1.join(HOST_CERTIFICATE)).unwrap();
     own.check_caller(&caller).unwrap();
-    assert!(matches!(other.check_caller(&caller), Err(ClusterFolderError::OtherCluster(_))));
-    assert!(matches!(absent.check_caller(&caller), Err(ClusterFolderError::NoFolder(_))));
+    assert!(matches!(
+        other.check_caller(&caller),
+        Err(ClusterFolderError::OtherCluster(_))
+    ));
+    assert!(matches!(
+        absent.check_caller(&caller),
+        Err(ClusterFolderError::NoFolder(_))
+    ));
 
     fs::copy(other.authority_file("ca.key"), own.authority_file("ca.key")).unwrap();
-    assert!(matches!(own.authority(&spec), Err(ClusterFolderError::WrongKey(_))));
+    assert!(matches!(
+        own.authority(&spec),
+        Err(ClusterFolderError::WrongKey(_))
+    ));
     fs::copy(other.authority_file("ca.pem"), own.authority_file("ca.pem")).unwrap();
-    assert!(matches!(own.authority(&spec), Err(ClusterFolderError::WrongAuthority(_))));
+    assert!(matches!(
+        own.authority(&spec),
+        Err(ClusterFolderError::WrongAuthority(_))
+    ));
 }
 
 #[test]
@@ -55,23 +78,51 @@ fn backups_keep_every_edit_that_was_not_applied() {
     }
     let text = |name: &str| read(&home.path().join(name)).unwrap();
     assert_eq!(text("cluster.toml"), SPEC);
-    assert_eq!(["cluster.toml.previous.1", "cluster.toml.previous"].map(text), edits);
+    assert_eq!(
+        ["cluster.toml.previous.1", "cluster.toml.previous"].map(text),
+        edits
+    );
 }
 
 #[test]
 fn a_generated_file_is_copied_only_if_it_was_edited() {
     let home = tempfile::tempdir().unwrap();
-    let (folder, spec) = (ClusterFolder::at(home.path()), spec::from_toml(SPEC).unwrap());
+    let (folder, spec) = (
+        ClusterFolder::at(home.path()),
+        spec::from_toml(SPEC).unwrap(),
+    );
     founded(&folder);
-    let edited = ["hosts/gra-1/cluster.toml", "hosts/gra-1/client.toml", "people/ada/client.toml"];
+    let edited = [
+        "hosts/gra-1/cluster.toml",
+        "hosts/gra-1/client.toml",
+        "people/ada/client.toml",
+    ];
     for name in edited {
         fs::write(home.path().join(name), "# mine").unwrap();
     }
     let changed = format!("{SPEC}# changed\n");
-    folder.generate(&spec, &changed, &folder.authority(&spec).unwrap(), &person("ada")).unwrap();
+    folder
+        .generate(
+            &spec,
+            &changed,
+            &folder.authority(&spec).unwrap(),
+            &person("ada"),
+        )
+        .unwrap();
     for name in edited {
-        assert_eq!(read(&home.path().join(format!("{name}.previous"))).unwrap(), "# mine");
+        assert_eq!(
+            read(&home.path().join(format!("{name}.previous"))).unwrap(),
+            "# mine"
+        );
     }
-    assert_eq!(read(&home.path().join("hosts/gra-2/cluster.toml")).unwrap(), changed);
-    assert!(!home.path().join("hosts/gra-2/cluster.toml.previous").exists());
+    assert_eq!(
+        read(&home.path().join("hosts/gra-2/cluster.toml")).unwrap(),
+        changed
+    );
+    assert!(
+        !home
+            .path()
+            .join("hosts/gra-2/cluster.toml.previous")
+            .exists()
+    );
 }

@@ -47,13 +47,20 @@ pub struct RestoreArguments {
 /// `twinsite backup`.
 pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
-    let client = folder_client(&folder, &client_file(&folder, arguments.client.client.as_deref())?)?;
+    let client = folder_client(
+        &folder,
+        &client_file(&folder, arguments.client.client.as_deref())?,
+    )?;
     // A folder whose key is kept elsewhere is still brought up to date.
     let (spec, revision) = sync_folder(&folder, &client).await?;
     let root = arguments.folder.display();
-    folder.rehearse_restore(&first_admin()?).map_err(|problem| {
-        CliError::Refused(format!("{root} is up to date, but a restore from it would fail: {problem}"))
-    })?;
+    folder
+        .rehearse_restore(&first_admin()?)
+        .map_err(|problem| {
+            CliError::Refused(format!(
+                "{root} is up to date, but a restore from it would fail: {problem}"
+            ))
+        })?;
     output::line(&format!(
         "{} now holds the specification of cluster {} at revision {revision}, and a trial restore succeeded; \
          keep a copy of {root} outside the cluster's sites",
@@ -71,7 +78,10 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
         anstream::eprintln!("warning: correct this before you copy the files: {problem}");
     }
     let (spec, generation) = (&restored.spec, restored.generation);
-    output::line(&format!("cluster {} starts again in generation {generation}.\n", spec.cluster))?;
+    output::line(&format!(
+        "cluster {} starts again in generation {generation}.\n",
+        spec.cluster
+    ))?;
     output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
     print_next_steps(&folder.spec_file(), spec, &restored.files)?;
     Ok(Exit::Done)

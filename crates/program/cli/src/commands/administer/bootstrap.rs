@@ -3,8 +3,8 @@
 use super::certificates_arguments::CertifyArguments;
 use super::folder_sync::{folder_client, sync_folder};
 use crate::bootstrap::{
-    ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ServiceKind, SiteValues,
-    SpecDraft, accept, keep_copy, mode_of, write_atomically,
+    ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ServiceKind,
+    SiteValues, SpecDraft, accept, keep_copy, mode_of, write_atomically,
 };
 use crate::client_file::ClientFile;
 use crate::commands::arguments::ProfileArgument;
@@ -48,7 +48,11 @@ pub struct InitArguments {
     #[arg(long, default_value = "meet", value_name = "NAME")]
     pub cluster: ClusterName,
     /// Serving site and the addresses of its hosts; repeat for each site, the preferred one first
-    #[arg(long = "site", value_name = "SITE=IP,...", required_unless_present = "spec")]
+    #[arg(
+        long = "site",
+        value_name = "SITE=IP,...",
+        required_unless_present = "spec"
+    )]
     pub sites: Vec<SiteValues<IpAddr>>,
     /// Witness at a third location; it votes but serves no traffic
     #[arg(long, value_name = "SITE=IP")]
@@ -72,10 +76,19 @@ pub struct InitArguments {
     #[arg(long, value_name = "NAME", requires = "floating_ip")]
     pub interface: Option<InterfaceName>,
     /// Provider's names for a site's servers, in the same order as in --site
-    #[arg(long = "server", value_name = "SITE=NAME,...", requires = "floating_ip")]
+    #[arg(
+        long = "server",
+        value_name = "SITE=NAME,...",
+        requires = "floating_ip"
+    )]
     pub servers: Vec<SiteValues<ServerName>>,
     /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its terms of service
-    #[arg(long, value_name = "HOST,...", value_delimiter = ',', requires = "floating_ip")]
+    #[arg(
+        long,
+        value_name = "HOST,...",
+        value_delimiter = ',',
+        requires = "floating_ip"
+    )]
     pub https: Vec<String>,
     /// Share port 443 with TURN under this host name; coturn listens at port 3478 on each instance's host
     #[arg(long, value_name = "HOST", requires_all = ["https", "instances"])]
@@ -156,7 +169,9 @@ pub struct JoinArguments {
 }
 
 pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
-    let with_port = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, INVITATION_PORT));
+    let with_port = text
+        .parse::<IpAddr>()
+        .map(|ip| SocketAddr::new(ip, INVITATION_PORT));
     with_port
         .or_else(|_| text.parse())
         .map_err(|_| "write an address of this machine, like 10.1.0.1".to_owned())
@@ -166,9 +181,11 @@ pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
 pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
     let mut folder = match (&arguments.out, &arguments.spec) {
         (Some(out), _) => ClusterFolder::at(out),
-        (None, Some(spec)) => {
-            ClusterFolder::at(spec.parent().filter(|at| !at.as_os_str().is_empty()).unwrap_or(Path::new(".")))
-        }
+        (None, Some(spec)) => ClusterFolder::at(
+            spec.parent()
+                .filter(|at| !at.as_os_str().is_empty())
+                .unwrap_or(Path::new(".")),
+        ),
         (None, None) => ClusterFolder::at(arguments.cluster.as_str()),
     };
     folder.lists_instances = arguments.service.instances_announce();
@@ -176,7 +193,9 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         Some(file) => (file.clone(), read_cluster_text(file)?, false),
         None => (
             folder.spec_file(),
-            draft(arguments).to_toml().map_err(|error| CliError::Usage(error.to_string()))?,
+            draft(arguments)
+                .to_toml()
+                .map_err(|error| CliError::Usage(error.to_string()))?,
             true,
         ),
     };
@@ -198,7 +217,10 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         )?;
     }
     if let Some(former) = folder.store_spec(&text)? {
-        output::line(&format!("the folder's former specification is now {}", former.display()))?;
+        output::line(&format!(
+            "the folder's former specification is now {}",
+            former.display()
+        ))?;
     }
     for warning in validate::warnings(&spec) {
         output::line(&format!("warning: {warning}"))?;
@@ -209,8 +231,13 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
 
 /// Refuses to rename a cluster that has run, because that would replace every key in its folder.
 fn refuse_other_name(folder: &ClusterFolder, spec: &ClusterSpec) -> Result<(), CliError> {
-    let admin = folder.admin().and_then(|file| ClientFile::find(Some(&file)).ok());
-    match admin.map(|admin| admin.cluster).filter(|name| folder.has_run() && *name != spec.cluster) {
+    let admin = folder
+        .admin()
+        .and_then(|file| ClientFile::find(Some(&file)).ok());
+    match admin
+        .map(|admin| admin.cluster)
+        .filter(|name| folder.has_run() && *name != spec.cluster)
+    {
         Some(name) => Err(CliError::Refused(format!(
             "the folder belongs to cluster {name}, and the specification is for {}; correct `cluster`, or choose another folder with --out",
             spec.cluster
@@ -244,10 +271,13 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         service: arguments.service,
         https: arguments.https.clone(),
         turn: arguments.turn.clone(),
-        acme_directory: arguments
-            .acme_directory
-            .clone()
-            .map(|url| if url == "staging" { STAGING.to_owned() } else { url }),
+        acme_directory: arguments.acme_directory.clone().map(|url| {
+            if url == "staging" {
+                STAGING.to_owned()
+            } else {
+                url
+            }
+        }),
     }
 }
 
@@ -280,7 +310,9 @@ pub(super) fn print_next_steps(
             "and on this machine, because every admin is withdrawn:\n\n  twinsite credentials issue NAME --role admin --folder {folder}"
         ));
     };
-    output::line(&format!("and on this machine:\n\n  twinsite status --client {client}"))?;
+    output::line(&format!(
+        "and on this machine:\n\n  twinsite status --client {client}"
+    ))?;
     if let Some(acme) = &spec.acme {
         output::line(&format!(
             "  twinsite certificate list --client {client}\n\n\
@@ -298,11 +330,18 @@ fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
     if hosts.is_empty() {
         hosts.push("YOUR-HOST-NAME");
     }
-    let entrances = spec.floating_ips.iter().filter(|ip| spec.other_entrances(ip).next().is_some());
+    let entrances = spec
+        .floating_ips
+        .iter()
+        .filter(|ip| spec.other_entrances(ip).next().is_some());
     let mut records = Vec::new();
     for ip in entrances {
         let kind = if ip.address.is_ipv4() { "A   " } else { "AAAA" };
-        records.extend(hosts.iter().map(|host| format!("  {host}. {kind} {}\n", ip.address)));
+        records.extend(
+            hosts
+                .iter()
+                .map(|host| format!("  {host}. {kind} {}\n", ip.address)),
+        );
     }
     if records.is_empty() {
         Ok(())
@@ -317,12 +356,20 @@ pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     let mut spec = read_folder_spec(&folder)?;
     // Before the first start, no node responds, and the wait for that would be in vain.
     if (folder.has_run() || spec.node_named(&arguments.node).is_none())
-        && let Ok(client) = client_file(&folder, None).and_then(|file| folder_client(&folder, &file))
+        && let Ok(client) =
+            client_file(&folder, None).and_then(|file| folder_client(&folder, &file))
         && let Ok((known, _)) = sync_folder(&folder, &client).await
     {
         spec = known;
     }
-    hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
+    hand_over_files(
+        &folder,
+        &spec,
+        &arguments.node,
+        arguments.listen,
+        arguments.patience,
+    )
+    .await
 }
 
 /// Waits for a host to join and sends it its files, generated from the folder's current specification.
@@ -350,7 +397,11 @@ pub async fn hand_over_files(
     ))?;
     let (from, certificate) = invitation.wait(&authority, node, files, timeout.0).await?;
     folder.record_issued(&Principal::Node(node.id), &certificate)?;
-    output::line(&format!("{} has its files (requested from {})", node.name, from.ip()))?;
+    output::line(&format!(
+        "{} has its files (requested from {})",
+        node.name,
+        from.ip()
+    ))?;
     Ok(Exit::Done)
 }
 
@@ -364,10 +415,16 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
             config.display()
         )));
     }
-    let write = |path: &Path, source| CliError::Write { path: path.to_owned(), source };
+    let write = |path: &Path, source| CliError::Write {
+        path: path.to_owned(),
+        source,
+    };
     // Check that the folder is writable before using up the token.
     let credentials = to.join("credentials");
-    let home = DirBuilder::new().recursive(true).mode(0o700).create(&credentials);
+    let home = DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&credentials);
     home.map_err(|source| write(&credentials, source))?;
     let probe = to.join("node.toml.new");
     write_atomically(&probe, "", 0o600)
@@ -429,13 +486,22 @@ mod tests {
     #[test]
     fn copy_commands_are_quoted() {
         let command = |files, host: &str| copy_command(Path::new(files), host.parse().unwrap());
-        assert_eq!(command("meet/gra-1", "10.1.0.1"), "scp -r meet/gra-1/. root@10.1.0.1:/etc/twinsite/");
-        assert_eq!(command("a;b $(id)", "fd00::1"), "scp -r 'a;b $(id)/.' 'root@[fd00::1]:/etc/twinsite/'");
+        assert_eq!(
+            command("meet/gra-1", "10.1.0.1"),
+            "scp -r meet/gra-1/. root@10.1.0.1:/etc/twinsite/"
+        );
+        assert_eq!(
+            command("a;b $(id)", "fd00::1"),
+            "scp -r 'a;b $(id)/.' 'root@[fd00::1]:/etc/twinsite/'"
+        );
     }
 
     #[test]
     fn an_ipv6_host_may_have_brackets() {
         let hosts = |text: &str| text.parse::<SiteValues<IpAddr>>().unwrap().members;
-        assert_eq!(hosts("gra=[fd00::1], fd00::2"), hosts("gra=fd00::1,fd00::2"));
+        assert_eq!(
+            hosts("gra=[fd00::1], fd00::2"),
+            hosts("gra=fd00::1,fd00::2")
+        );
     }
 }

@@ -26,7 +26,9 @@ pub(crate) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError>
         CertificatesCommand::List(arguments) => list(arguments).await,
         CertificatesCommand::Issue(arguments) => super::bootstrap::certify(arguments),
         CertificatesCommand::Renew(arguments) => renew(arguments).await,
-        CertificatesCommand::Withdraw(arguments) => super::certificates_withdraw::run(arguments).await,
+        CertificatesCommand::Withdraw(arguments) => {
+            super::certificates_withdraw::run(arguments).await
+        }
         CertificatesCommand::Install(arguments) => install(arguments),
     }
 }
@@ -51,8 +53,10 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     };
     let (authority, renewed) = folder.renew(&spec, &arguments.names)?;
     let endpoints = spec.nodes.iter().map(|node| node.api).collect();
-    let cluster =
-        client(&ClientFile { endpoints, ..client_file(&folder, arguments.client.client.as_deref())? })?;
+    let cluster = client(&ClientFile {
+        endpoints,
+        ..client_file(&folder, arguments.client.client.as_deref())?
+    })?;
     let mut outcomes = Vec::new();
     for one in &renewed {
         let taken = match &one.holder {
@@ -63,7 +67,9 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                     certificate: one.identity.certificate.clone(),
                     key: one.identity.key.clone(),
                 };
-                let node = spec.node(*id).ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
+                let node = spec
+                    .node(*id)
+                    .ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
                 let installed = if one.was_withdrawn {
                     Err("its certificate was withdrawn, so no key was sent; a reinstalled host needs `twinsite members replace`, and a sound host with its data needs the files"
                         .to_owned())
@@ -76,7 +82,10 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                 };
                 Some(installed.map_err(|error| {
                     let home = folder.host(&node.name);
-                    format!("{error}; `{}`", manual_install_commands(&home, node.peer.ip()))
+                    format!(
+                        "{error}; `{}`",
+                        manual_install_commands(&home, node.peer.ip())
+                    )
                 }))
             }
             Principal::Person(..) => None,
@@ -88,7 +97,10 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
 
 /// Returns the shell commands that copy the files to a host and install them in its running node.
 fn manual_install_commands(home: &Path, host: std::net::IpAddr) -> String {
-    format!("{} && ssh root@{host} twinsite credentials install", super::bootstrap::copy_command(home, host))
+    format!(
+        "{} && ssh root@{host} twinsite credentials install",
+        super::bootstrap::copy_command(home, host)
+    )
 }
 
 type InstallResult = Option<Result<(), String>>;
@@ -97,7 +109,9 @@ fn report(
     arguments: &RenewArguments,
     outcomes: &[(&RenewedCertificate, InstallResult)],
 ) -> Result<Exit, CliError> {
-    let failed = outcomes.iter().any(|(_, taken)| matches!(taken, Some(Err(_))));
+    let failed = outcomes
+        .iter()
+        .any(|(_, taken)| matches!(taken, Some(Err(_))));
     if arguments.client.json {
         let all = outcomes.iter().map(|(one, taken)| {
             json!({
@@ -116,7 +130,11 @@ fn report(
             output::line(&match taken {
                 Some(Ok(())) => format!("{}: in use, until {ends}", one.name),
                 Some(Err(problem)) => format!("{}: NOT IN USE YET: {problem}", one.name),
-                None => format!("{}: valid until {ends}; new files in {}", one.name, one.home.display()),
+                None => format!(
+                    "{}: valid until {ends}; new files in {}",
+                    one.name,
+                    one.home.display()
+                ),
             })?;
         }
     }
@@ -131,8 +149,8 @@ fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
         return Ok(Exit::Done);
     }
     let installed = CredentialFiles::of(&node).install(&brought, TokioRuntime::wall_now());
-    let status =
-        installed.map_err(|error| CliError::Refused(format!("{}: {error}", node.tls.cert.display())))?;
+    let status = installed
+        .map_err(|error| CliError::Refused(format!("{}: {error}", node.tls.cert.display())))?;
     output::line(&format!(
         "{} (valid until {}) is installed; the node and its guardian load it within seconds",
         status.serial,
@@ -166,7 +184,12 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
         for issued in folder.issued(&read_stored_cluster(&folder.spec_file())?)? {
             if !listed.iter().any(|known| known.serial == issued.serial) {
                 let (serial, holder, ends) = (issued.serial, issued.holder, Some(issued.ends));
-                listed.push(CertificateRow { serial, holder, ends, note: String::new() });
+                listed.push(CertificateRow {
+                    serial,
+                    holder,
+                    ends,
+                    note: String::new(),
+                });
             }
         }
     }
@@ -177,11 +200,19 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
             withdrawn.by,
             twinsite_diagnostics::one_line(&withdrawn.reason)
         );
-        match listed.iter_mut().find(|known| known.serial == withdrawn.serial) {
+        match listed
+            .iter_mut()
+            .find(|known| known.serial == withdrawn.serial)
+        {
             Some(known) => known.note = note,
             None => {
                 let (serial, holder) = (withdrawn.serial.clone(), "?".to_owned());
-                listed.push(CertificateRow { serial, holder, ends: None, note });
+                listed.push(CertificateRow {
+                    serial,
+                    holder,
+                    ends: None,
+                    note,
+                });
             }
         }
     }
@@ -194,7 +225,12 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
     }
     let mut table = output::table(&["SERIAL", "HOLDER", "ENDS", ""]);
     for one in &listed {
-        table.add_row([&one.serial, &one.holder, &one.ends.map(day).unwrap_or_default(), &one.note]);
+        table.add_row([
+            &one.serial,
+            &one.holder,
+            &one.ends.map(day).unwrap_or_default(),
+            &one.note,
+        ]);
     }
     output::line(&table.to_string())?;
     Ok(Exit::Done)
@@ -205,19 +241,33 @@ pub(crate) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec
     let now = TokioRuntime::wall_now();
     // An older node lacks this call, and a node without a leader knows no other node's certificate.
     let known = client.certificates().await.unwrap_or_default();
-    let own = ClientFile::find(file).ok().and_then(|file| live_credentials::of_command(&file.tls).ok());
+    let own = ClientFile::find(file)
+        .ok()
+        .and_then(|file| live_credentials::of_command(&file.tls).ok());
     let own = own.and_then(|own| CertificateStatus::of(&own).ok());
     // Root on a host uses the node's certificate, which is listed already.
-    let own = own.filter(|own| !known.nodes.iter().any(|node| node.serial == own.serial.as_str()));
+    let own = own.filter(|own| {
+        !known
+            .nodes
+            .iter()
+            .any(|node| node.serial == own.serial.as_str())
+    });
     let mut ending: Vec<_> = known
         .nodes
         .iter()
-        .map(|node| (WallTime(node.ends_ms.min(node.authority_ends_ms)), node.node_name.clone()))
+        .map(|node| {
+            (
+                WallTime(node.ends_ms.min(node.authority_ends_ms)),
+                node.node_name.clone(),
+            )
+        })
         .chain(own.map(|own| (own.ends, "yours".to_owned())))
         .filter(|(ends, _)| ends.since(now) <= twinsite_controller::RENEWAL_DUE)
         .collect();
     ending.sort();
-    let Some((first, _)) = ending.first() else { return Vec::new() };
+    let Some((first, _)) = ending.first() else {
+        return Vec::new();
+    };
     let names: Vec<_> = ending.iter().map(|(_, name)| name.as_str()).collect();
     vec![format!(
         "CERTIFICATES expire, the first on {} ({}): run `twinsite credentials renew` on the machine with the cluster's folder",

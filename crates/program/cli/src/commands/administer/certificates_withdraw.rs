@@ -32,25 +32,43 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
     let serials = known.select(&arguments.target, arguments.force)?;
     let (mut revision, mut exclusions) = (0, cluster_exclusions(&client).await?);
     let (by, reason) = (file.principal()?.to_string(), arguments.reason.clone());
-    let withdrawal = Withdrawal { since: TokioRuntime::wall_now(), by, reason };
+    let withdrawal = Withdrawal {
+        since: TokioRuntime::wall_now(),
+        by,
+        reason,
+    };
     for serial in &serials {
-        revision = client.withdraw_certificate(serial, &arguments.reason).await?.0;
-        exclusions.withdrawn.entry(serial.clone()).or_insert_with(|| withdrawal.clone());
+        revision = client
+            .withdraw_certificate(serial, &arguments.reason)
+            .await?
+            .0;
+        exclusions
+            .withdrawn
+            .entry(serial.clone())
+            .or_insert_with(|| withdrawal.clone());
         record_exclusions(&client, folder.as_ref(), &exclusions);
         if !arguments.client.json {
             output::line(&match known.holders.get(serial) {
                 Some(holder) => {
-                    format!("{serial} is withdrawn: no node accepts it any more; its holder is {holder}")
+                    format!(
+                        "{serial} is withdrawn: no node accepts it any more; its holder is {holder}"
+                    )
                 }
-                None => format!("{serial} is withdrawn, but no known certificate has this serial number"),
+                None => format!(
+                    "{serial} is withdrawn, but no known certificate has this serial number"
+                ),
             })?;
         }
     }
     for (serial, holder) in known.remaining(&serials) {
-        anstream::eprintln!("warning: {holder} also has the certificate {serial}, which is not withdrawn");
+        anstream::eprintln!(
+            "warning: {holder} also has the certificate {serial}, which is not withdrawn"
+        );
     }
     let cut_off = known.cut_off(&serials);
-    let remains = cut_off.as_ref().map(|(node, name)| NodeRemains::of(&before, &spec, *node, name));
+    let remains = cut_off
+        .as_ref()
+        .map(|(node, name)| NodeRemains::of(&before, &spec, *node, name));
     if arguments.client.json {
         let describe = |serial: &CertificateSerial| json!({ "serial": serial.as_str(), "holder": known.holders.get(serial) });
         let withdrawn: Vec<_> = serials.iter().map(describe).collect();
@@ -88,33 +106,58 @@ impl KnownCertificates {
         let credentials = live_credentials::of_command(&file.tls)?;
         let own = CertificateStatus::of(&credentials).ok();
         let node_holder = |id| Principal::Node(id).to_string();
-        let mut all: Vec<_> =
-            cluster.nodes.iter().map(|node| (node.serial.clone(), node_holder(NodeId(node.node)))).collect();
+        let mut all: Vec<_> = cluster
+            .nodes
+            .iter()
+            .map(|node| (node.serial.clone(), node_holder(NodeId(node.node))))
+            .collect();
         if let Some(folder) = folder {
-            all.extend(folder.issued(spec)?.into_iter().map(|issued| (issued.serial, issued.holder)));
+            all.extend(
+                folder
+                    .issued(spec)?
+                    .into_iter()
+                    .map(|issued| (issued.serial, issued.holder)),
+            );
         }
         if let Some(own) = &own
-            && let Some(holder) = own.names.iter().find_map(|uri| Principal::of_uri(&spec.cluster, uri))
+            && let Some(holder) = own
+                .names
+                .iter()
+                .find_map(|uri| Principal::of_uri(&spec.cluster, uri))
         {
             all.push((own.serial.to_string(), holder.to_string()));
         }
         let members = spec.nodes.iter().map(|node| (node.id, node.name.as_str()));
-        let removed = cluster.removed.iter().map(|node| (NodeId(node.node), node.node_name.as_str()));
+        let removed = cluster
+            .removed
+            .iter()
+            .map(|node| (NodeId(node.node), node.node_name.as_str()));
         let names: Vec<_> = members.chain(removed).collect();
         let (mut holders, mut nodes) = (BTreeMap::new(), BTreeMap::new());
-        for (serial, holder) in
-            all.into_iter().filter_map(|(serial, it)| Some((serial.parse::<CertificateSerial>().ok()?, it)))
+        for (serial, holder) in all
+            .into_iter()
+            .filter_map(|(serial, it)| Some((serial.parse::<CertificateSerial>().ok()?, it)))
         {
             let node = names.iter().find(|(id, _)| node_holder(*id) == holder);
             nodes.extend(node.map(|(id, _)| (serial.clone(), *id)));
-            let named = node.filter(|(_, name)| !name.is_empty()).map(|(_, name)| format!("node {name}"));
+            let named = node
+                .filter(|(_, name)| !name.is_empty())
+                .map(|(_, name)| format!("node {name}"));
             holders.insert(serial, named.unwrap_or(holder));
         }
-        Ok(Self { holders, nodes, own: own.map(|own| own.serial), cluster, has_folder: folder.is_some() })
+        Ok(Self {
+            holders,
+            nodes,
+            own: own.map(|own| own.serial),
+            cluster,
+            has_folder: folder.is_some(),
+        })
     }
 
     fn is_removed(&self, serial: &CertificateSerial) -> bool {
-        self.nodes.get(serial).is_some_and(|node| self.cluster.removed.iter().any(|it| it.node == node.0))
+        self.nodes
+            .get(serial)
+            .is_some_and(|node| self.cluster.removed.iter().any(|it| it.node == node.0))
     }
 
     /// Returns the node that loses its access, with its name. A node that reports with another certificate keeps it.
@@ -132,22 +175,32 @@ impl KnownCertificates {
     /// Returns the certificates to withdraw. The caller's own comes last, because no call succeeds after it.
     fn select(&self, target: &str, force: bool) -> Result<Vec<CertificateSerial>, CliError> {
         // Only the folder lists all certificates of a name.
-        let named = self.holders.iter().filter(|(_, holder)| self.has_folder && name(holder) == target);
+        let named = self
+            .holders
+            .iter()
+            .filter(|(_, holder)| self.has_folder && name(holder) == target);
         let mut serials: Vec<_> = named.map(|(serial, _)| serial.clone()).collect();
         if serials.is_empty() {
             serials.push(self.serial(target, force)?);
         }
         let mut nodes = self.cluster.nodes.iter();
         if !force
-            && let Some(node) = nodes.find(|node| serials.iter().any(|serial| serial.as_str() == node.serial))
+            && let Some(node) =
+                nodes.find(|node| serials.iter().any(|serial| serial.as_str() == node.serial))
         {
             // After a replacement, two nodes have had this name.
-            let former: Vec<_> =
-                serials.iter().filter(|it| self.is_removed(it)).map(CertificateSerial::as_str).collect();
+            let former: Vec<_> = serials
+                .iter()
+                .filter(|it| self.is_removed(it))
+                .map(CertificateSerial::as_str)
+                .collect();
             let former = if former.is_empty() {
                 String::new()
             } else {
-                format!("; the removed node of this name has {}", former.join(" and "))
+                format!(
+                    "; the removed node of this name has {}",
+                    former.join(" and ")
+                )
             };
             return Err(CliError::Refused(format!(
                 "{0} uses this certificate now and would be cut off: run `twinsite credentials renew {0}` and then withdraw {1}, or use --force{former}",
@@ -155,8 +208,12 @@ impl KnownCertificates {
             )));
         }
         // The certificate in use comes first, because the node would learn the secrets that follow another withdrawal.
-        let is_in_use =
-            |serial: &CertificateSerial| self.cluster.nodes.iter().any(|it| it.serial == serial.as_str());
+        let is_in_use = |serial: &CertificateSerial| {
+            self.cluster
+                .nodes
+                .iter()
+                .any(|it| it.serial == serial.as_str())
+        };
         serials.sort_by_key(|serial| (Some(serial) == self.own.as_ref(), !is_in_use(serial)));
         Ok(serials)
     }
@@ -182,9 +239,17 @@ impl KnownCertificates {
 
     /// Returns the other certificates of the same name that are not withdrawn.
     fn remaining(&self, serials: &[CertificateSerial]) -> Vec<(&CertificateSerial, &String)> {
-        let wanted = serials.first().and_then(|serial| self.holders.get(serial)).map(|holder| name(holder));
+        let wanted = serials
+            .first()
+            .and_then(|serial| self.holders.get(serial))
+            .map(|holder| name(holder));
         let is_withdrawn = |serial: &CertificateSerial| {
-            serials.contains(serial) || self.cluster.withdrawn.iter().any(|one| one.serial == serial.as_str())
+            serials.contains(serial)
+                || self
+                    .cluster
+                    .withdrawn
+                    .iter()
+                    .any(|one| one.serial == serial.as_str())
         };
         self.holders
             .iter()
@@ -205,9 +270,14 @@ pub(super) fn find_folder(
 ) -> Result<Option<ClusterFolder>, CliError> {
     let credentials = live_credentials::of_command(&file.tls)?;
     let (path, certificate) = (&file.tls.cert, credentials.cert());
-    let open = |root: &Path| Some(ClusterFolder::at(root)).filter(|folder| folder.has_signed(certificate));
+    let open =
+        |root: &Path| Some(ClusterFolder::at(root)).filter(|folder| folder.has_signed(certificate));
     let Some(root) = named else {
-        return Ok(path.ancestors().skip(1).chain([Path::new("meet")]).find_map(open));
+        return Ok(path
+            .ancestors()
+            .skip(1)
+            .chain([Path::new("meet")])
+            .find_map(open));
     };
     open(root).map(Some).ok_or_else(|| CliError::Usage(format!(
         "{} does not hold the authority of your certificate: name the folder that `twinsite init` created for this cluster", root.display()

@@ -25,13 +25,20 @@ pub(super) async fn cluster_exclusions(client: &Client) -> Result<Exclusions, Cl
 }
 
 /// Adds the cluster's exclusions to those of the folder.
-pub(super) async fn sync_exclusions(folder: &ClusterFolder, client: &Client) -> Result<(), CliError> {
+pub(super) async fn sync_exclusions(
+    folder: &ClusterFolder,
+    client: &Client,
+) -> Result<(), CliError> {
     Ok(folder.record_exclusions(&cluster_exclusions(client).await?)?)
 }
 
 /// Records the exclusions after a command has added one. It makes no call, because the command may have excluded the
 /// caller, or the node that took its calls.
-pub(super) fn record_exclusions(client: &Client, folder: Option<&ClusterFolder>, exclusions: &Exclusions) {
+pub(super) fn record_exclusions(
+    client: &Client,
+    folder: Option<&ClusterFolder>,
+    exclusions: &Exclusions,
+) {
     client.exclude(exclusions);
     if let Some(Err(error)) = folder.map(|folder| folder.record_exclusions(exclusions)) {
         anstream::eprintln!(
@@ -49,7 +56,10 @@ pub(super) async fn sync_folder(
     sync_exclusions(folder, client).await?;
     let state = client.state().await?.state.unwrap_or_default();
     let spec = stored_spec(&state.spec_json)?;
-    let text = text_of(&read_cluster_text(&folder.spec_file()).unwrap_or_default(), &spec)?;
+    let text = text_of(
+        &read_cluster_text(&folder.spec_file()).unwrap_or_default(),
+        &spec,
+    )?;
     folder.save_backup(&text, Generation(state.generation))?;
     folder.update_clients(&spec)?;
     Ok((spec, state.revision))

@@ -23,16 +23,29 @@ pub(crate) async fn reload(arguments: &ReloadArguments) -> Result<Exit, CliError
 
 /// `twinsite members wait`.
 pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
-    let (client, name, json) = (connect(&arguments.client)?, &arguments.node, arguments.client.json);
+    let (client, name, json) = (
+        connect(&arguments.client)?,
+        &arguments.node,
+        arguments.client.json,
+    );
     let node = node_id(&client, name).await?.0;
     let (began, mut printed) = (Instant::now(), None);
     loop {
         // A wait of hours must outlast an election.
-        let load = client.state().await.map_or(HostLoad::Unknown, |response| HostLoad::of(&response, node));
-        let is_late = arguments.timeout.is_some_and(|timeout| began.elapsed() >= *timeout);
+        let load = client
+            .state()
+            .await
+            .map_or(HostLoad::Unknown, |response| HostLoad::of(&response, node));
+        let is_late = arguments
+            .timeout
+            .is_some_and(|timeout| began.elapsed() >= *timeout);
         let is_final = is_late || matches!(load, HostLoad::Carries(0) | HostLoad::Owns(_));
         if json && is_final {
-            let carried = if let HostLoad::Carries(count) = load { Some(count) } else { None };
+            let carried = if let HostLoad::Carries(count) = load {
+                Some(count)
+            } else {
+                None
+            };
             output::json(
                 &json!({ "node": name, "carried_connections": carried, "free": carried == Some(0) }),
             )?;
@@ -40,7 +53,11 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
             output::line(&format!("{name} {load}"))?;
         }
         if is_final {
-            return Ok(if load == HostLoad::Carries(0) { Exit::Done } else { Exit::Refused });
+            return Ok(if load == HostLoad::Carries(0) {
+                Exit::Done
+            } else {
+                Exit::Refused
+            });
         }
         sleep(ASK_EVERY).await;
     }
@@ -62,12 +79,18 @@ impl HostLoad {
         if let Some(ip) = ips().find(|ip| ip.operation.is_some()) {
             return Self::Moving(ip.name.clone());
         }
-        if let Some(ip) = ips().find(|ip| ip.owner.as_ref().is_some_and(|owner| owner.node == node)) {
+        if let Some(ip) = ips().find(|ip| ip.owner.as_ref().is_some_and(|owner| owner.node == node))
+        {
             return Self::Owns(ip.name.clone());
         }
-        let member =
-            response.health.iter().flat_map(|health| &health.members).find(|member| member.id == node);
-        member.and_then(|member| member.carried_connections).map_or(Self::Unknown, Self::Carries)
+        let member = response
+            .health
+            .iter()
+            .flat_map(|health| &health.members)
+            .find(|member| member.id == node);
+        member
+            .and_then(|member| member.carried_connections)
+            .map_or(Self::Unknown, Self::Carries)
     }
 }
 

@@ -10,7 +10,9 @@ use crate::commands::arguments::QueryArguments;
 use crate::commands::confirm::confirm;
 use crate::commands::connect::{connect, stored_spec};
 use crate::commands::inspect::quorum::read;
-use crate::commands::operate::maintenance_arguments::{AddArguments, MembersCommand, RemoveArguments};
+use crate::commands::operate::maintenance_arguments::{
+    AddArguments, MembersCommand, RemoveArguments,
+};
 use crate::commands::outcome::{done, node_id};
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -29,7 +31,10 @@ const MOVE_MAX: Duration = Duration::from_secs(30);
 
 /// `twinsite members remove`.
 pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError> {
-    let (file, name) = (ClientFile::find(arguments.client.client.as_deref())?, &arguments.node);
+    let (file, name) = (
+        ClientFile::find(arguments.client.client.as_deref())?,
+        &arguments.node,
+    );
     let client = client(&file)?;
     let node = node_id(&client, name).await?;
     let mut remains = remains_of(&client, node, name).await?;
@@ -42,7 +47,10 @@ pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError
         }
         remains = remains_of(&client, node, name).await?;
     }
-    let (folder, mut exclusions) = (find_folder(None, &file)?, cluster_exclusions(&client).await?);
+    let (folder, mut exclusions) = (
+        find_folder(None, &file)?,
+        cluster_exclusions(&client).await?,
+    );
     let revision = retire(&client, node, name).await?;
     exclusions.removed.insert(node, name.parse().ok());
     record_exclusions(&client, folder.as_ref(), &exclusions);
@@ -79,9 +87,14 @@ fn removal_question(name: &str, remains: &NodeRemains) -> Option<String> {
 /// Switches an address over to another node, so that removing its owner interrupts no client. This is best effort: a refused
 /// move does not block the removal.
 async fn move_away(client: &Client, ip: &str) {
-    let wanted = v1::Move { floating_ip: ip.to_owned(), ..v1::Move::default() };
-    let Ok(MoveReceipt { operation: Some(operation), .. }) =
-        client.move_ip(MoveKind::Switchover, wanted).await
+    let wanted = v1::Move {
+        floating_ip: ip.to_owned(),
+        ..v1::Move::default()
+    };
+    let Ok(MoveReceipt {
+        operation: Some(operation),
+        ..
+    }) = client.move_ip(MoveKind::Switchover, wanted).await
     else {
         return;
     };
@@ -118,11 +131,18 @@ pub(crate) async fn members(command: &MembersCommand) -> Result<Exit, CliError> 
 }
 
 async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
-    let (answer, exit) = read(&connect(&arguments.client)?, async |client| client.state().await).await?;
+    let (answer, exit) = read(&connect(&arguments.client)?, async |client| {
+        client.state().await
+    })
+    .await?;
     let health = answer.health.unwrap_or_default();
     // Without a leader, reachability is taken from the node that answers.
     let hears = |id| id == health.node || health.hears.contains(&id);
-    let heard = |member: &v1::Member| member.heard.or((exit == Exit::NoQuorum).then(|| hears(member.id)));
+    let heard = |member: &v1::Member| {
+        member
+            .heard
+            .or((exit == Exit::NoQuorum).then(|| hears(member.id)))
+    };
     if arguments.client.json {
         let members = health.members.iter().map(|member| {
             json!({
@@ -146,8 +166,17 @@ async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
             _ => "learner",
         };
         let heard = heard(member).map_or("?", |heard| if heard { "yes" } else { "NO" });
-        let matched = member.matched.map_or_else(String::new, |index| index.to_string());
-        table.add_row([&*member.id.to_string(), &member.name, &member.address, part, heard, &matched]);
+        let matched = member
+            .matched
+            .map_or_else(String::new, |index| index.to_string());
+        table.add_row([
+            &*member.id.to_string(),
+            &member.name,
+            &member.address,
+            part,
+            heard,
+            &matched,
+        ]);
     }
     output::line(&table.to_string())?;
     Ok(exit)
@@ -169,7 +198,9 @@ async fn add_member(arguments: &AddArguments) -> Result<Exit, CliError> {
     let fragment: Fragment =
         read_toml(file, FILE_BYTES_MAX).map_err(|error| CliError::Usage(error.to_string()))?;
     let [node] = fragment.node.as_slice() else {
-        return Err(CliError::Usage(format!("{path}: write exactly one [[node]] table, as in cluster.toml")));
+        return Err(CliError::Usage(format!(
+            "{path}: write exactly one [[node]] table, as in cluster.toml"
+        )));
     };
     let revision = put_node(&connect(&arguments.client)?, node).await?;
     let text = format!(

@@ -19,16 +19,28 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
     let folder = ClusterFolder::at(&arguments.folder);
     // Check the CA key before changing the cluster, because the new certificate needs it.
     folder.authority(&read_folder_spec(&folder)?)?;
-    let client = folder_client(&folder, &client_file(&folder, arguments.client.client.as_deref())?)?;
+    let client = folder_client(
+        &folder,
+        &client_file(&folder, arguments.client.client.as_deref())?,
+    )?;
     let known = agreed_spec(&client).await?;
     let former = known.node_named(&arguments.node).cloned();
     // A forced recovery, or an interrupted run of this command, has removed the node already.
-    let Some(model) = former.clone().or_else(|| folder.former_node(&arguments.node)) else {
+    let Some(model) = former
+        .clone()
+        .or_else(|| folder.former_node(&arguments.node))
+    else {
         let names: Vec<_> = known.nodes.iter().map(|node| node.name.as_str()).collect();
-        let problem = format!("there is no node `{}`; known nodes: {}", arguments.node, names.join(", "));
+        let problem = format!(
+            "there is no node `{}`; known nodes: {}",
+            arguments.node,
+            names.join(", ")
+        );
         return Err(CliError::Usage(problem));
     };
-    let former_ip = folder.former_node(&arguments.node).map_or(model.peer.ip(), |node| node.peer.ip());
+    let former_ip = folder
+        .former_node(&arguments.node)
+        .map_or(model.peer.ip(), |node| node.peer.ip());
     let new = match former {
         // The command is repeated, unless it corrects the address.
         Some(former)
@@ -53,21 +65,32 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
 }
 
 pub(super) async fn put_node(client: &Client, node: &NodeSpec) -> Result<Revision, CliError> {
-    Ok(client.put_node(String::from_utf8_lossy(&spec::to_json(node)).into_owned()).await?)
+    Ok(client
+        .put_node(String::from_utf8_lossy(&spec::to_json(node)).into_owned())
+        .await?)
 }
 
 /// Gives the managed Redis server of a replaced host the new host's address.
 async fn move_redis_server(client: &Client, node: &NodeSpec, from: IpAddr) -> Result<(), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let mut spec = stored_spec(&state.spec_json)?;
-    let is_left = |server: &&mut RedisServerSpec| server.node == node.name && server.address.ip() == from;
-    let Some(server) = spec.redis.servers.iter_mut().find(is_left).filter(|_| from != node.peer.ip()) else {
+    let is_left =
+        |server: &&mut RedisServerSpec| server.node == node.name && server.address.ip() == from;
+    let Some(server) = spec
+        .redis
+        .servers
+        .iter_mut()
+        .find(is_left)
+        .filter(|_| from != node.peer.ip())
+    else {
         return Ok(());
     };
     server.address.set_ip(node.peer.ip());
     let text = format!("its Redis server is expected at {}", server.address);
     let json = String::from_utf8_lossy(&spec::to_json(&spec)).into_owned();
-    client.replace_spec(json, Revision(state.spec_revision), false, None).await?;
+    client
+        .replace_spec(json, Revision(state.spec_revision), false, None)
+        .await?;
     output::line(&text)
 }
 
@@ -79,7 +102,11 @@ async fn prepare_host(
     former_ip: IpAddr,
 ) -> Result<(), CliError> {
     let (spec, _) = sync_folder(folder, client).await?;
-    folder.generate_hosts(&spec, &read_cluster_text(&folder.spec_file())?, &folder.authority(&spec)?)?;
+    folder.generate_hosts(
+        &spec,
+        &read_cluster_text(&folder.spec_file())?,
+        &folder.authority(&spec)?,
+    )?;
     folder.move_host(&node.name, former_ip, node.peer.ip())?;
     Ok(folder.join_only(&node.name)?)
 }
@@ -91,7 +118,14 @@ async fn deliver_files(
     timeout: HumanDuration,
 ) -> Result<Exit, CliError> {
     if let Some(listen) = listen {
-        hand_over_files(folder, &read_folder_spec(folder)?, &node.name, listen, timeout).await?;
+        hand_over_files(
+            folder,
+            &read_folder_spec(folder)?,
+            &node.name,
+            listen,
+            timeout,
+        )
+        .await?;
     } else {
         output::line(&format!(
             "Install the package on the new host, copy its files to it, and start it:\n\n\
@@ -100,7 +134,9 @@ async fn deliver_files(
             super::bootstrap::copy_command(&folder.host(&node.name), node.peer.ip())
         ))?;
     }
-    output::line("If the hosts use the firewall, run `systemctl reload twinsite-firewall` on each of them.")?;
+    output::line(
+        "If the hosts use the firewall, run `systemctl reload twinsite-firewall` on each of them.",
+    )?;
     Ok(Exit::Done)
 }
 
@@ -112,7 +148,10 @@ pub(super) async fn add_at_site(
 ) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     folder.authority(&read_folder_spec(&folder)?)?;
-    let client = folder_client(&folder, &client_file(&folder, arguments.client.client.as_deref())?)?;
+    let client = folder_client(
+        &folder,
+        &client_file(&folder, arguments.client.client.as_deref())?,
+    )?;
     let known = agreed_spec(&client).await?;
     let new = match known.nodes.iter().find(|node| node.peer.ip() == address) {
         Some(node) if has_never_started(&client, node.id).await? => node.clone(),
@@ -124,21 +163,31 @@ pub(super) async fn add_at_site(
         }
         None => {
             let new = sibling(&known, site, client.next_node_id().await?, address)?;
-            let new = NodeSpec { provider_server: arguments.server.clone(), ..new };
+            let new = NodeSpec {
+                provider_server: arguments.server.clone(),
+                ..new
+            };
             put_node(&client, &new).await?;
             output::line(&format!("{} has the id {}", new.name, new.id))?;
             new
         }
     };
     // The files of a removed host outlast it, and go with its name.
-    let former_ip = folder.former_node(&new.name).map_or(address, |former| former.peer.ip());
+    let former_ip = folder
+        .former_node(&new.name)
+        .map_or(address, |former| former.peer.ip());
     move_redis_server(&client, &new, former_ip).await?;
     prepare_host(&folder, &client, &new, former_ip).await?;
     deliver_files(&folder, &new, arguments.listen, arguments.patience).await
 }
 
 /// Returns a new node with the next free name of a site, and the kind and ports of another node.
-fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr) -> Result<NodeSpec, CliError> {
+fn sibling(
+    spec: &ClusterSpec,
+    site: &SiteName,
+    id: NodeId,
+    address: IpAddr,
+) -> Result<NodeSpec, CliError> {
     let Some(is_witness) = spec.site(site).map(|site| site.witness) else {
         let known: Vec<_> = spec.sites.iter().map(|site| site.name.as_str()).collect();
         return Err(CliError::Usage(format!(
@@ -146,18 +195,27 @@ fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr) -> 
             known.join(", ")
         )));
     };
-    let mut names = (1..=u16::MAX).filter_map(|number| NodeName::new(format!("{site}-{number}")).ok());
+    let mut names =
+        (1..=u16::MAX).filter_map(|number| NodeName::new(format!("{site}-{number}")).ok());
     let name = names.find(|name| spec.node_named(name).is_none());
-    let model = spec
-        .nodes
-        .iter()
-        .min_by_key(|node| (node.kind.serves() == is_witness, !node.kind.votes(), node.site != *site));
+    let model = spec.nodes.iter().min_by_key(|node| {
+        (
+            node.kind.serves() == is_witness,
+            !node.kind.votes(),
+            node.site != *site,
+        )
+    });
     let (Some(name), Some(model)) = (name, model) else {
         return Err(CliError::Usage(format!(
             "--site {site}: no name fits; describe the node in a file instead"
         )));
     };
-    let mut node = NodeSpec { name, site: site.clone(), kind: NodeKind::Proxy, ..model.clone() };
+    let mut node = NodeSpec {
+        name,
+        site: site.clone(),
+        kind: NodeKind::Proxy,
+        ..model.clone()
+    };
     if is_witness {
         (node.kind, node.http, node.https) = (NodeKind::Witness, Vec::new(), Vec::new());
     }
@@ -166,7 +224,9 @@ fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr) -> 
 
 async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<(), CliError> {
     let members = client.judged_members().await?;
-    let is_heard = members.iter().any(|member| member.id == former.id.0 && member.heard == Some(true));
+    let is_heard = members
+        .iter()
+        .any(|member| member.id == former.id.0 && member.heard == Some(true));
     if is_heard && !yes {
         return Err(CliError::Refused(format!(
             "{0} responds, so its host is still running: stop it first (`systemctl disable --now \
@@ -181,14 +241,19 @@ async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<
 /// Whether a member was added but its host never joined. An interrupted replacement then resumes.
 async fn has_never_started(client: &Client, node: NodeId) -> Result<bool, CliError> {
     let nodes = client.state().await?.state.unwrap_or_default().nodes;
-    Ok(nodes.iter().any(|known: &v1::NodeState| known.id == node.0 && known.version.is_empty()))
+    Ok(nodes
+        .iter()
+        .any(|known: &v1::NodeState| known.id == node.0 && known.version.is_empty()))
 }
 
 /// Returns the node's specification with the new id and address.
 fn successor(mut node: NodeSpec, id: NodeId, address: Option<IpAddr>) -> NodeSpec {
     node.id = id;
     if let Some(address) = address {
-        let places = [&mut node.peer, &mut node.api].into_iter().chain(&mut node.http).chain(&mut node.https);
+        let places = [&mut node.peer, &mut node.api]
+            .into_iter()
+            .chain(&mut node.http)
+            .chain(&mut node.https);
         places.for_each(|place| *place = SocketAddr::new(address, place.port()));
     }
     node

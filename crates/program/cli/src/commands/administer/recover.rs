@@ -32,14 +32,32 @@ pub(crate) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
     refuse_if_a_quorum_answers(&loaded, &credentials).await?;
     // Write the note before rewriting the disk, so that a crash in between cannot leave an unrecorded
     // recovery. If the recovery fails, the note names a generation that does not exist and is ignored.
-    let named = lost.iter().map(|(id, name)| LostNode { id: *id, name: name.to_string() });
-    let note = RecoveryNote { generation, lost: named.collect(), attested };
+    let named = lost.iter().map(|(id, name)| LostNode {
+        id: *id,
+        name: name.to_string(),
+    });
+    let note = RecoveryNote {
+        generation,
+        lost: named.collect(),
+        attested,
+    };
     let data = &loaded.node.data;
-    recovery_note::write(&note, data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
-    let recovered =
-        twinsite_consensus::recover(&loaded.node.data, &loaded.spec.cluster, loaded.me.id, generation)
-            .await?;
-    let unnamed: Vec<_> = recovered.lost.iter().filter(|node| !lost.contains_key(node)).collect();
+    recovery_note::write(&note, data).map_err(|source| NodeError::Data {
+        path: data.clone(),
+        source,
+    })?;
+    let recovered = twinsite_consensus::recover(
+        &loaded.node.data,
+        &loaded.spec.cluster,
+        loaded.me.id,
+        generation,
+    )
+    .await?;
+    let unnamed: Vec<_> = recovered
+        .lost
+        .iter()
+        .filter(|node| !lost.contains_key(node))
+        .collect();
     if arguments.json {
         output::json(&json!({
             "survivor": loaded.me.name.as_str(),
@@ -80,12 +98,21 @@ async fn refuse_if_a_quorum_answers(
         .peer_tls()
         .map_err(|error| CliError::Usage(format!("{}: {error}", loaded.node.tls.cert.display())))?;
     let peers = PeerClient::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone());
-    let voters: Vec<_> = loaded.spec.nodes.iter().filter(|node| node.kind.votes()).collect();
+    let voters: Vec<_> = loaded
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| node.kind.votes())
+        .collect();
     let others = voters.iter().filter(|node| node.id != loaded.me.id);
-    let pings = others.map(async |node| (&node.name, peers.ping(node.id, PING_TIMEOUT).await.is_ok()));
+    let pings =
+        others.map(async |node| (&node.name, peers.ping(node.id, PING_TIMEOUT).await.is_ok()));
     let answers = join_all(pings).await;
-    let alive: Vec<_> =
-        answers.iter().filter(|(_, answers)| *answers).map(|(name, _)| name.as_str()).collect();
+    let alive: Vec<_> = answers
+        .iter()
+        .filter(|(_, answers)| *answers)
+        .map(|(name, _)| name.as_str())
+        .collect();
     if alive.len() + 1 > voters.len() / 2 {
         let problem = format!(
             "{} answer: together with this node they are a quorum, and no data is lost; start this node as usual, or \
@@ -100,7 +127,12 @@ async fn refuse_if_a_quorum_answers(
 /// Reads the current contents of the survivor's disk.
 fn read_disk(loaded: &HostConfig) -> Result<DiskContents, CliError> {
     let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
-    let identity = DiskIdentity { cluster, node, new_disk: 0, new_generation: Generation(1) };
+    let identity = DiskIdentity {
+        cluster,
+        node,
+        new_disk: 0,
+        new_generation: Generation(1),
+    };
     let disk = without_panic_messages(|| RedbDisk::open_existing(&loaded.node.data, &identity))?;
     let contents = disk.load();
     disk.close();
@@ -108,13 +140,21 @@ fn read_disk(loaded: &HostConfig) -> Result<DiskContents, CliError> {
 }
 
 /// Resolves the lost nodes. Every other voter must be named, so that the operator knows which nodes are given up.
-fn lost_nodes(loaded: &HostConfig, named: &[String]) -> Result<BTreeMap<NodeId, NodeName>, CliError> {
+fn lost_nodes(
+    loaded: &HostConfig,
+    named: &[String],
+) -> Result<BTreeMap<NodeId, NodeName>, CliError> {
     let mut lost = BTreeMap::new();
     for name in named {
-        let known = NodeName::new(name.as_str()).ok().and_then(|name| loaded.spec.node_named(&name).cloned());
-        let node = known.ok_or_else(|| CliError::Usage(format!("--lost {name}: there is no such node")))?;
+        let known = NodeName::new(name.as_str())
+            .ok()
+            .and_then(|name| loaded.spec.node_named(&name).cloned());
+        let node = known
+            .ok_or_else(|| CliError::Usage(format!("--lost {name}: there is no such node")))?;
         if node.id == loaded.me.id {
-            return Err(CliError::Usage(format!("--lost {name}: this is the surviving node itself")));
+            return Err(CliError::Usage(format!(
+                "--lost {name}: this is the surviving node itself"
+            )));
         }
         lost.insert(node.id, node.name);
     }

@@ -25,10 +25,19 @@ struct Secret {
 
 impl NodeRemains {
     /// Reads a state from before the change. A node that is no member any more counts as a serving one.
-    pub(super) fn of(response: &v1::GetStateResponse, spec: &ClusterSpec, node: NodeId, name: &str) -> Self {
+    pub(super) fn of(
+        response: &v1::GetStateResponse,
+        spec: &ClusterSpec,
+        node: NodeId,
+        name: &str,
+    ) -> Self {
         let ips = response.state.iter().flat_map(|state| &state.floating_ips);
         let owned = ips.filter(|ip| ip.owner.as_ref().is_some_and(|owner| owner.node == node.0));
-        let member = response.health.iter().flat_map(|health| &health.members).find(|it| it.id == node.0);
+        let member = response
+            .health
+            .iter()
+            .flat_map(|health| &health.members)
+            .find(|it| it.id == node.0);
         let format = Format(response.state.as_ref().map_or(0, |state| state.format));
         let kind = spec.node(node).map(|node| node.kind);
         Self {
@@ -49,41 +58,65 @@ impl NodeRemains {
 
     fn lines(&self) -> Vec<String> {
         let name = &self.name;
-        let owned = self
-            .owned
-            .iter()
-            .map(|ip| format!("{name} owned {ip}: the address fails over, and its clients reconnect"));
+        let owned = self.owned.iter().map(|ip| {
+            format!("{name} owned {ip}: the address fails over, and its clients reconnect")
+        });
         let carried = match self.carried {
             Some(0) => None,
-            Some(1) => Some(format!("{name} carried 1 connection: it is reset, and its client reconnects")),
+            Some(1) => Some(format!(
+                "{name} carried 1 connection: it is reset, and its client reconnects"
+            )),
             Some(count) => Some(format!(
                 "{name} carried {count} connections: they are reset, and their clients reconnect"
             )),
-            None => Some(format!("{name} did not report: any connections that it carried are reset")),
+            None => Some(format!(
+                "{name} did not report: any connections that it carried are reset"
+            )),
         };
-        let heading = format!("If the host of {name} is in other hands, replace the secrets that it knew:");
-        let secrets = self.secrets.iter().map(|Secret { what, remedy }| format!("  {what}: {remedy}"));
-        owned.chain(carried).chain([heading]).chain(secrets).collect()
+        let heading =
+            format!("If the host of {name} is in other hands, replace the secrets that it knew:");
+        let secrets = self
+            .secrets
+            .iter()
+            .map(|Secret { what, remedy }| format!("  {what}: {remedy}"));
+        owned
+            .chain(carried)
+            .chain([heading])
+            .chain(secrets)
+            .collect()
     }
 
     pub(super) fn json(&self) -> Value {
-        let secrets: Vec<_> =
-            self.secrets.iter().map(|it| json!({ "secret": it.what, "remedy": it.remedy })).collect();
+        let secrets: Vec<_> = self
+            .secrets
+            .iter()
+            .map(|it| json!({ "secret": it.what, "remedy": it.remedy }))
+            .collect();
         json!({ "node": self.name, "owned": self.owned, "carried_connections": self.carried, "secrets": secrets })
     }
 }
 
 /// Returns the secrets that a node of this kind has. The specification decides, because the host may not respond, or may lie.
 fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
-    let automatic =
-        |or_else| if format >= Format::EXCLUSIONS { "the cluster replaces this itself" } else { or_else };
+    let automatic = |or_else| {
+        if format >= Format::EXCLUSIONS {
+            "the cluster replaces this itself"
+        } else {
+            or_else
+        }
+    };
     let has_acme = kind.serves() && spec.acme.is_some();
     let has_dns = has_acme && spec.acme.as_ref().is_some_and(|acme| acme.dns.is_some());
     let has_provider = has_dns || spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
-    let has_redis = !spec.redis.servers.is_empty() || spec.sessions.store != SessionStoreKind::Embedded;
+    let has_redis =
+        !spec.redis.servers.is_empty() || spec.sessions.store != SessionStoreKind::Embedded;
     let has_route_secrets = spec.routes.iter().any(|route| route.basic_auth.is_some());
     let all = [
-        (spec.speaks_tls(), "TLS session ticket keys", automatic("they expire within 36 hours")),
+        (
+            spec.speaks_tls(),
+            "TLS session ticket keys",
+            automatic("they expire within 36 hours"),
+        ),
         (
             has_acme,
             "ACME account key",
@@ -151,16 +184,37 @@ mod tests {
     #[test]
     fn a_serving_node_leaves_more_than_a_witness() {
         let spec: ClusterSpec = toml::from_str(SPEC).unwrap();
-        let owner = Some(v1::Owner { node: 1, ..v1::Owner::default() });
-        let floating_ips =
-            vec![v1::FloatingIpState { name: "public".to_owned(), owner, ..Default::default() }];
-        let members = vec![v1::Member { id: 1, carried_connections: Some(6), ..v1::Member::default() }];
+        let owner = Some(v1::Owner {
+            node: 1,
+            ..v1::Owner::default()
+        });
+        let floating_ips = vec![v1::FloatingIpState {
+            name: "public".to_owned(),
+            owner,
+            ..Default::default()
+        }];
+        let members = vec![v1::Member {
+            id: 1,
+            carried_connections: Some(6),
+            ..v1::Member::default()
+        }];
         let response = v1::GetStateResponse {
-            state: Some(v1::State { format: Format::NEWEST.0, floating_ips, ..v1::State::default() }),
-            health: Some(v1::ClusterHealth { members, ..v1::ClusterHealth::default() }),
+            state: Some(v1::State {
+                format: Format::NEWEST.0,
+                floating_ips,
+                ..v1::State::default()
+            }),
+            health: Some(v1::ClusterHealth {
+                members,
+                ..v1::ClusterHealth::default()
+            }),
             ..v1::GetStateResponse::default()
         };
-        let text = |node, name| NodeRemains::of(&response, &spec, NodeId(node), name).lines().join("\n");
+        let text = |node, name| {
+            NodeRemains::of(&response, &spec, NodeId(node), name)
+                .lines()
+                .join("\n")
+        };
         insta::assert_snapshot!([text(1, "gra-1"), text(3, "wit-1")].join("\n\n"));
     }
 }

@@ -13,7 +13,11 @@ const FOLLOW_MAX: Duration = Duration::from_secs(60);
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Removes a member and waits until it has left the Raft membership.
-pub(super) async fn retire(client: &Client, node: NodeId, name: &str) -> Result<Revision, CliError> {
+pub(super) async fn retire(
+    client: &Client,
+    node: NodeId,
+    name: &str,
+) -> Result<Revision, CliError> {
     let deadline = Instant::now() + FOLLOW_MAX;
     loop {
         let answer = client.retire_node(node).await?;

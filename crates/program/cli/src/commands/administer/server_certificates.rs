@@ -96,42 +96,66 @@ pub(crate) async fn run(command: &ServerCertificateCommand) -> Result<Exit, CliE
                     arguments.chain.display()
                 );
                 if confirm::is_interactive() && !confirm::ask("Serve it anyway?")? {
-                    return Err(CliError::Refused("cancelled; the certificates are unchanged".to_owned()));
+                    return Err(CliError::Refused(
+                        "cancelled; the certificates are unchanged".to_owned(),
+                    ));
                 }
             }
-            client.import_server_certificate(chain, read(&arguments.key)?).await?;
+            client
+                .import_server_certificate(chain, read(&arguments.key)?)
+                .await?;
         }
     }
     let list = client.server_certificates().await?;
-    if command.client().json { output::json(&to_json(&list)) } else { output::line(&to_text(&list)) }?;
+    if command.client().json {
+        output::json(&to_json(&list))
+    } else {
+        output::line(&to_text(&list))
+    }?;
     Ok(Exit::Done)
 }
 
 async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliError> {
     let before = client.server_certificates().await?.certificates;
-    client.renew_server_certificates(arguments.hosts.clone()).await?;
+    client
+        .renew_server_certificates(arguments.hosts.clone())
+        .await?;
     if arguments.no_wait {
         return Ok(());
     }
     let is_awaited = |certificate: &v1::ServerCertificate| {
         let hosts = HostNames::new(&certificate.hosts);
         let is_named = arguments.hosts.is_empty()
-            || arguments.hosts.iter().any(|host| hosts.covers_all(&host.clone().into()));
-        let is_old =
-            before.iter().any(|old| (&old.hosts, &old.serial) == (&certificate.hosts, &certificate.serial));
+            || arguments
+                .hosts
+                .iter()
+                .any(|host| hosts.covers_all(&host.clone().into()));
+        let is_old = before
+            .iter()
+            .any(|old| (&old.hosts, &old.serial) == (&certificate.hosts, &certificate.serial));
         certificate.next_order_ms.is_some() && is_named && is_old
     };
     let deadline = Instant::now() + RENEWAL_TIMEOUT;
     loop {
         let list = client.server_certificates().await?;
-        let awaited: Vec<_> =
-            list.certificates.iter().filter(|certificate| is_awaited(certificate)).collect();
-        let Some(first) = awaited.first() else { return Ok(()) };
-        let latest = TokioRuntime::wall_now().plus(deadline.saturating_duration_since(Instant::now()));
-        let is_stuck = |it: &&v1::ServerCertificate| it.failures > 0 || it.next_order_ms > Some(latest.0);
+        let awaited: Vec<_> = list
+            .certificates
+            .iter()
+            .filter(|certificate| is_awaited(certificate))
+            .collect();
+        let Some(first) = awaited.first() else {
+            return Ok(());
+        };
+        let latest =
+            TokioRuntime::wall_now().plus(deadline.saturating_duration_since(Instant::now()));
+        let is_stuck =
+            |it: &&v1::ServerCertificate| it.failures > 0 || it.next_order_ms > Some(latest.0);
         if awaited.iter().all(is_stuck) || Instant::now() >= deadline {
-            let why =
-                if first.failures > 0 { one_line(&first.error) } else { "its order is delayed".to_owned() };
+            let why = if first.failures > 0 {
+                one_line(&first.error)
+            } else {
+                "its order is delayed".to_owned()
+            };
             let (hosts, next) = (first.hosts.join(","), format::time(first.next_order_ms()));
             return Err(CliError::Refused(format!(
                 "certificate {hosts} is not renewed yet: {why}; the cluster continues at {next}"
@@ -142,7 +166,13 @@ async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliE
 }
 
 fn to_json(list: &v1::ListServerCertificatesResponse) -> Value {
-    let text = |text: &str| if text.is_empty() { Value::Null } else { text.into() };
+    let text = |text: &str| {
+        if text.is_empty() {
+            Value::Null
+        } else {
+            text.into()
+        }
+    };
     let certificate = |it: &v1::ServerCertificate| {
         json!({
             "hosts": it.hosts, "source": text(&it.source), "serial": text(&it.serial), "expires_ms": it.expires_ms,
@@ -160,19 +190,32 @@ fn to_json(list: &v1::ListServerCertificatesResponse) -> Value {
 
 fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
     if list.certificates.is_empty() {
-        return "There are no HTTPS certificates. To order them, add [acme] to cluster.toml.".to_owned();
+        return "There are no HTTPS certificates. To order them, add [acme] to cluster.toml."
+            .to_owned();
     }
-    let (mut table, mut notes) = (output::table(&["HOSTS", "EXPIRES", "SOURCE", "STATUS"]), String::new());
+    let (mut table, mut notes) = (
+        output::table(&["HOSTS", "EXPIRES", "SOURCE", "STATUS"]),
+        String::new(),
+    );
     for it in &list.certificates {
-        let (hosts, expires) =
-            (one_line(&it.hosts.join(",")), it.expires_ms.map_or("-".to_owned(), format::time));
+        let (hosts, expires) = (
+            one_line(&it.hosts.join(",")),
+            it.expires_ms.map_or("-".to_owned(), format::time),
+        );
         table.add_row([
             &hosts,
             &expires,
-            &one_line(if it.source.is_empty() { "-" } else { &it.source }),
+            &one_line(if it.source.is_empty() {
+                "-"
+            } else {
+                &it.source
+            }),
             &it.status,
         ]);
-        if it.expires_ms.is_some_and(|expires| expires <= TokioRuntime::wall_now().0) {
+        if it
+            .expires_ms
+            .is_some_and(|expires| expires <= TokioRuntime::wall_now().0)
+        {
             notes += &format!("\n{hosts}: EXPIRED");
         }
         if it.failures > 0 {
@@ -187,7 +230,11 @@ fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
         }
     }
     for it in &list.authority_errors {
-        notes += &format!("\nAuthority {} is unusable: {}", one_line(&it.directory), one_line(&it.error));
+        notes += &format!(
+            "\nAuthority {} is unusable: {}",
+            one_line(&it.directory),
+            one_line(&it.error)
+        );
     }
     if !list.issuer.is_empty() {
         notes += &format!("\nNode {} orders the certificates.", list.issuer);

@@ -37,15 +37,28 @@ fn unusable_secret(path: &Path) -> Option<String> {
 
 fn published_dot_file(route: &RouteSpec) -> Option<String> {
     let files = route.files.as_ref()?;
-    let is_hidden =
-        |name: &str| files.hide.iter().any(|it| matches_wildcards(it.trim_start_matches('/'), name));
-    let names = files.root.read_dir().ok()?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let mut names: Vec<_> =
-        names.filter(|name| name.starts_with('.') && name != ".well-known" && !is_hidden(name)).collect();
+    let is_hidden = |name: &str| {
+        files
+            .hide
+            .iter()
+            .any(|it| matches_wildcards(it.trim_start_matches('/'), name))
+    };
+    let names = files
+        .root
+        .read_dir()
+        .ok()?
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let mut names: Vec<_> = names
+        .filter(|name| name.starts_with('.') && name != ".well-known" && !is_hidden(name))
+        .collect();
     names.sort();
     let names = one_line(&names.join(", "));
-    (!names.is_empty())
-        .then(|| format!("route `{}` publishes hidden files ({names}); add them to `files.hide`", route.name))
+    (!names.is_empty()).then(|| {
+        format!(
+            "route `{}` publishes hidden files ({names}); add them to `files.hide`",
+            route.name
+        )
+    })
 }
 
 #[cfg(test)]
@@ -58,8 +71,15 @@ mod tests {
         for name in [".env", ".git", ".well-known", "index.html"] {
             std::fs::write(root.path().join(name), "").unwrap();
         }
-        let route = format!("name = 'a'\nfiles = {{ root = '{}', hide = ['/.git'] }}", root.path().display());
-        assert!(published_dot_file(&toml::from_str(&route).unwrap()).unwrap().contains("(.env)"));
+        let route = format!(
+            "name = 'a'\nfiles = {{ root = '{}', hide = ['/.git'] }}",
+            root.path().display()
+        );
+        assert!(
+            published_dot_file(&toml::from_str(&route).unwrap())
+                .unwrap()
+                .contains("(.env)")
+        );
     }
 
     #[test]

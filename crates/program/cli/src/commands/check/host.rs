@@ -21,23 +21,33 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
     let message = test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
     for target in NotificationTarget::all(&loaded.node.notify) {
         if let Err(error) = target.validate(&message) {
-            found.problems.push(format!("[notify] could not reach {}: {error}", target.name()));
+            found.problems.push(format!(
+                "[notify] could not reach {}: {error}",
+                target.name()
+            ));
         }
     }
     if loaded.node.data.iter().any(|part| part == "~") {
-        found
-            .warnings
-            .push("data: `~` is not expanded, and becomes a folder name; write the full path".to_owned());
+        found.warnings.push(
+            "data: `~` is not expanded, and becomes a folder name; write the full path".to_owned(),
+        );
     }
     let holds_on_interface = |ip| may_hold(loaded, ip) && loaded.node.interface(ip).is_some();
     if loaded.spec.floating_ips.iter().any(holds_on_interface) {
         found.warnings.extend(audit_warning(Path::new("/")));
     }
-    if let Some(why) = relayed_addresses(loaded).next().and_then(|_| relay_obstacle()) {
-        found.warnings.push(format!("a planned move will close this host's connections: {why}"));
+    if let Some(why) = relayed_addresses(loaded)
+        .next()
+        .and_then(|_| relay_obstacle())
+    {
+        found.warnings.push(format!(
+            "a planned move will close this host's connections: {why}"
+        ));
     }
     if loaded.node.cores == Some(0) {
-        found.problems.push("cores: write at least 1, or omit the key to use all cores".to_owned());
+        found
+            .problems
+            .push("cores: write at least 1, or omit the key to use all cores".to_owned());
     }
     found
 }
@@ -45,8 +55,9 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
 /// The kernel writes an audit record for each refresh of the firewall, without any audit rule.
 fn audit_warning(root: &Path) -> Option<String> {
     let rules = std::fs::read_to_string(root.join("etc/audit/audit.rules")).unwrap_or_default();
-    let excludes =
-        |line: &str| !line.starts_with('#') && line.contains("exclude") && line.contains("NETFILTER_CFG");
+    let excludes = |line: &str| {
+        !line.starts_with('#') && line.contains("exclude") && line.contains("NETFILTER_CFG")
+    };
     (root.join("run/auditd.pid").exists() && !rules.lines().any(excludes)).then(|| {
         "auditd runs, and would log about 1 GB a day while this host holds a floating IP: unless you have done so, add \
          `-a always,exclude -F msgtype=NETFILTER_CFG -F exe=/usr/bin/twinsite` to /etc/audit/rules.d, and run `augenrules --load`"
@@ -57,7 +68,9 @@ fn audit_warning(root: &Path) -> Option<String> {
 /// Addresses at which the node itself listens, and ports of the floating IPs.
 fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
     let (mut found, me) = (Findings::default(), &loaded.me);
-    let here = |address: &SocketAddr| address.ip().is_unspecified() || is_local(address.ip()).unwrap_or(true);
+    let here = |address: &SocketAddr| {
+        address.ip().is_unspecified() || is_local(address.ip()).unwrap_or(true)
+    };
     if !here(&me.peer) {
         let what = format!(
             "this host does not have {}, the address of {}: its files belong on another host, or the address is missing",
@@ -65,36 +78,64 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
             me.name
         );
         // Checking files before they are copied to their host is not an error.
-        let list = if *runner == EffectiveUser::Caller { &mut found.warnings } else { &mut found.problems };
+        let list = if *runner == EffectiveUser::Caller {
+            &mut found.warnings
+        } else {
+            &mut found.problems
+        };
         list.push(what);
         return found;
     }
     let own = [("node.peer", me.peer), ("node.api", me.api)].into_iter();
-    let own = own.chain(me.http.iter().chain(&me.https).map(|address| ("node.http or https", *address)));
-    let own = own.chain(loaded.node.metrics.iter().map(|metrics| ("metrics.listen", metrics.listen)));
+    let own = own.chain(
+        me.http
+            .iter()
+            .chain(&me.https)
+            .map(|address| ("node.http or https", *address)),
+    );
+    let own = own.chain(
+        loaded
+            .node
+            .metrics
+            .iter()
+            .map(|metrics| ("metrics.listen", metrics.listen)),
+    );
     found.warnings.extend(entrances_without_route(loaded));
     let listeners = HostListeners::read().unwrap_or_default();
     for (key, address) in own {
         if !here(&address) {
-            found.problems.push(format!("{key} {address}: this machine does not have that address"));
+            found.problems.push(format!(
+                "{key} {address}: this machine does not have that address"
+            ));
         } else if let Some(program) = listeners.in_the_way(address).find_map(other_program) {
-            found
-                .problems
-                .push(format!("{key} {address}: in use by `{program}`; stop it, or choose another port"));
+            found.problems.push(format!(
+                "{key} {address}: in use by `{program}`; stop it, or choose another port"
+            ));
         }
     }
-    for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip)) {
+    for ip in loaded
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| may_hold(loaded, ip))
+    {
         // The running node listens on this same address, and only root can see its program name.
         let in_the_way = |listener: &HostListener| listener.program();
         let taken = taken_ports(ip, &listeners, in_the_way).into_iter();
-        found.problems.extend(taken.map(|what| format!("floating IP `{}`: {what}", ip.name)));
+        found
+            .problems
+            .extend(taken.map(|what| format!("floating IP `{}`: {what}", ip.name)));
     }
     found
 }
 
 /// Warns of each second entrance that this node should probe, but to which its host has no route.
 fn entrances_without_route(loaded: &HostConfig) -> impl Iterator<Item = String> {
-    let probed = loaded.spec.floating_ips.iter().filter(|ip| ip.joins.is_some() && loaded.me.kind.votes());
+    let probed = loaded
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| ip.joins.is_some() && loaded.me.kind.votes());
     probed.filter(|ip| !has_route(ip.address)).map(|ip| {
         format!(
             "this host has no route to {}, so it cannot watch the entrance `{}`: give it IPv{}",
@@ -107,8 +148,14 @@ fn entrances_without_route(loaded: &HostConfig) -> impl Iterator<Item = String> 
 
 /// Queries the kernel without sending a packet.
 fn has_route(to: IpAddr) -> bool {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((to, 1))).is_ok()
+    let any: IpAddr = if to.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    UdpSocket::bind((any, 0))
+        .and_then(|socket| socket.connect((to, 1)))
+        .is_ok()
 }
 
 /// Name of the program behind a listener, unless it may be the running node.
@@ -121,24 +168,53 @@ fn other_program(listener: &HostListener) -> Option<String> {
 fn files(loaded: &HostConfig, config: &Path, runner: &EffectiveUser) -> Vec<String> {
     let handed_over = config.parent().unwrap_or(Path::new("")).join("credentials");
     let node = &loaded.node;
-    let certificates = loaded.spec.certificates.iter().filter(|_| loaded.me.kind.serves());
-    let files = [config, &node.cluster_file, &node.tls.ca, &node.tls.cert, &node.tls.key].into_iter();
-    let files = files.chain(certificates.flat_map(|certificate| [&*certificate.chain, &*certificate.key]));
-    let sessions = [&node.sessions.username_file, &node.sessions.password_file, &node.sessions.ca_file];
-    let files = files.chain(sessions.into_iter().flatten().map(AsRef::as_ref));
-    let commands = node.program.iter().flat_map(|program| [&program.check, &program.on_change]).flatten();
+    let certificates = loaded
+        .spec
+        .certificates
+        .iter()
+        .filter(|_| loaded.me.kind.serves());
+    let files = [
+        config,
+        &node.cluster_file,
+        &node.tls.ca,
+        &node.tls.cert,
+        &node.tls.key,
+    ]
+    .into_iter();
     let files =
-        files.chain(commands.map(|command| Path::new(&command.program)).filter(|path| path.is_absolute()));
-    let own = files.filter(|file| *runner == EffectiveUser::Caller || !file.starts_with(&handed_over));
+        files.chain(certificates.flat_map(|certificate| [&*certificate.chain, &*certificate.key]));
+    let sessions = [
+        &node.sessions.username_file,
+        &node.sessions.password_file,
+        &node.sessions.ca_file,
+    ];
+    let files = files.chain(sessions.into_iter().flatten().map(AsRef::as_ref));
+    let commands = node
+        .program
+        .iter()
+        .flat_map(|program| [&program.check, &program.on_change])
+        .flatten();
+    let files = files.chain(
+        commands
+            .map(|command| Path::new(&command.program))
+            .filter(|path| path.is_absolute()),
+    );
+    let own =
+        files.filter(|file| *runner == EffectiveUser::Caller || !file.starts_with(&handed_over));
     own.filter_map(|file| runner.cannot_read(file)).collect()
 }
 
 /// Checks the folders that the node writes to.
 fn folders(loaded: &HostConfig, runner: &EffectiveUser) -> Vec<String> {
     let is_made = |folder: &Path| {
-        *runner != EffectiveUser::Caller && MADE_BY_SYSTEMD.iter().any(|made| folder.starts_with(made))
+        *runner != EffectiveUser::Caller
+            && MADE_BY_SYSTEMD.iter().any(|made| folder.starts_with(made))
     };
-    let cannot_write = |folder: &Path| runner.cannot_write_into(folder).filter(|_| !is_made(folder));
+    let cannot_write = |folder: &Path| {
+        runner
+            .cannot_write_into(folder)
+            .filter(|_| !is_made(folder))
+    };
     let data = cannot_write(&loaded.node.data).map(|why| format!("data directory {why}"));
     let log = loaded.node.access_log.as_ref().and_then(|log| {
         let folder = log.parent()?;

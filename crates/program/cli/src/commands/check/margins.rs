@@ -28,31 +28,53 @@ impl Measurements {
         enter_cluster_namespace(arguments)?;
         crate::runtime::runtime()?.block_on(async {
             let client = connect(arguments)?;
-            let checked = client.check_hosts(v1::CheckHostsRequest::default(), Duration::ZERO).await?;
+            let checked = client
+                .check_hosts(v1::CheckHostsRequest::default(), Duration::ZERO)
+                .await?;
             let is_recent_loss = |operation: &&v1::Operation| {
-                matches!(operation.reason(), MoveReason::OwnerSilent | MoveReason::OwnerReleased)
-                    && format::age(operation.ended_ms) < ENOUGH
+                matches!(
+                    operation.reason(),
+                    MoveReason::OwnerSilent | MoveReason::OwnerReleased
+                ) && format::age(operation.ended_ms) < ENOUGH
             };
-            let lost_owners = client.operations().await?.iter().filter(is_recent_loss).count();
+            let lost_owners = client
+                .operations()
+                .await?
+                .iter()
+                .filter(is_recent_loss)
+                .count();
             let spec = agreed_spec(&client).await?;
-            Ok(Self { in_use: spec.profile, timing: spec.timing(), lost_owners, checked })
+            Ok(Self {
+                in_use: spec.profile,
+                timing: spec.timing(),
+                lost_owners,
+                checked,
+            })
         })
     }
 
     fn margins(&self) -> impl Iterator<Item = (&str, &v1::TimingMargins)> {
-        self.checked.hosts.iter().filter_map(|host| Some((host.node_name.as_str(), host.margins.as_ref()?)))
+        self.checked
+            .hosts
+            .iter()
+            .filter_map(|host| Some((host.node_name.as_str(), host.margins.as_ref()?)))
     }
 
     /// Returns the shortest profile that fits with a good margin.
     fn shortest(&self) -> Option<&str> {
-        let fitting = self.checked.profiles.iter().find(|assessment| assessment.fit() == ProfileFit::Fits);
+        let fitting = self
+            .checked
+            .profiles
+            .iter()
+            .find(|assessment| assessment.fit() == ProfileFit::Fits);
         fitting.map(|assessment| assessment.profile.as_str())
     }
 
     /// Returns what the measurements cannot show.
     fn caveats(&self) -> Vec<String> {
         let mut caveats = Vec::new();
-        let period = Duration::from_millis(self.margins().map(|(_, margins)| margins.period_ms).sum());
+        let period =
+            Duration::from_millis(self.margins().map(|(_, margins)| margins.period_ms).sum());
         if period < ENOUGH {
             let period = rounded(period);
             caveats.push(format!("the renewals cover only {period}; rare stalls need a week to show, and a restart forgets them"));
@@ -69,14 +91,23 @@ impl Measurements {
                     .to_owned(),
             );
         }
-        let silent = self.checked.hosts.iter().filter(|host| host.margins.is_none());
+        let silent = self
+            .checked
+            .hosts
+            .iter()
+            .filter(|host| host.margins.is_none());
         let silent: Vec<_> = silent.map(|host| host.node_name.as_str()).collect();
         if !silent.is_empty() {
-            caveats
-                .push(format!("no measurements from {}; `twinsite check --all` says why", silent.join(", ")));
+            caveats.push(format!(
+                "no measurements from {}; `twinsite check --all` says why",
+                silent.join(", ")
+            ));
         }
-        let guests: Vec<_> =
-            self.margins().filter(|(_, it)| it.virtual_machine).map(|(node, _)| node).collect();
+        let guests: Vec<_> = self
+            .margins()
+            .filter(|(_, it)| it.virtual_machine)
+            .map(|(node, _)| node)
+            .collect();
         if !guests.is_empty() {
             caveats.push(format!(
                 "virtual machines ({}) cannot measure their own pauses; keep `wan` if an owner may be paused or migrated",
@@ -89,7 +120,8 @@ impl Measurements {
     /// `shown` are the timings whose inequalities stand above the text.
     pub(super) fn text(&self, shown: &Timing) -> String {
         if self.checked.profiles.is_empty() {
-            return "The nodes have no measurements yet; they are new, or run an older version.".to_owned();
+            return "The nodes have no measurements yet; they are new, or run an older version."
+                .to_owned();
         }
         let mut nodes = output::table(&[
             "NODE",
@@ -102,7 +134,8 @@ impl Measurements {
         ]);
         for (node, margins) in self.margins() {
             let within = |share| {
-                percentile(&margins.renewal_delays, share).map_or("-".to_owned(), |ms| format!("{ms} ms"))
+                percentile(&margins.renewal_delays, share)
+                    .map_or("-".to_owned(), |ms| format!("{ms} ms"))
             };
             nodes.add_row([
                 one_line(node),
@@ -117,7 +150,11 @@ impl Measurements {
         let mut profiles = output::table(&["PROFILE", "FIT", "WHY"]);
         for assessment in &self.checked.profiles {
             let fit = fit_name(assessment.fit()).replace('_', " ");
-            profiles.add_row([one_line(&assessment.profile), fit, one_line(&assessment.reason)]);
+            profiles.add_row([
+                one_line(&assessment.profile),
+                fit,
+                one_line(&assessment.reason),
+            ]);
         }
         let verdict = match self.shortest() {
             Some(shortest) => format!("The shortest profile that it can bear is `{}`.", one_line(shortest)),
@@ -126,7 +163,10 @@ impl Measurements {
                     .to_owned()
             }
         };
-        let mut text = format!("{nodes}\n\n{profiles}\n\nThe cluster uses `{}`. {verdict}", self.in_use);
+        let mut text = format!(
+            "{nodes}\n\n{profiles}\n\nThe cluster uses `{}`. {verdict}",
+            self.in_use
+        );
         if *shown != self.timing {
             text += "\nnote: the inequalities above are not this cluster's; on a host, add `--config /etc/twinsite/node.toml`";
         }
@@ -218,7 +258,11 @@ mod tests {
             reason: reason.to_owned(),
         };
         let checked = v1::CheckHostsResponse {
-            hosts: vec![host("gra-1", Some(owner)), host("sbg-1", Some(standby)), host("wit-1", None)],
+            hosts: vec![
+                host("gra-1", Some(owner)),
+                host("sbg-1", Some(standby)),
+                host("wit-1", None),
+            ],
             profiles: vec![
                 assessment(
                     "lan",
@@ -231,7 +275,12 @@ mod tests {
             ..v1::CheckHostsResponse::default()
         };
         let [lan, _, wan] = Profile::ALL.map(Timing::of);
-        let measurements = Measurements { in_use: Profile::Wan, timing: wan, lost_owners: 2, checked };
+        let measurements = Measurements {
+            in_use: Profile::Wan,
+            timing: wan,
+            lost_owners: 2,
+            checked,
+        };
         insta::assert_snapshot!(measurements.text(&lan));
     }
 }

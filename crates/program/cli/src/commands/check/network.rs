@@ -56,17 +56,24 @@ struct PortTarget {
 }
 
 /// Concurrently probes every address that this host's node needs.
-pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials) -> ConnectivityReport {
+pub(super) async fn probe_all(
+    loaded: &HostConfig,
+    credentials: &TlsCredentials,
+) -> ConnectivityReport {
     let peers = credentials
         .peer_tls()
         .map(|tls| PeerClient::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone()));
     let mut found = ConnectivityReport::default();
     let Ok(peers) = peers else {
-        found.problems.push("tls: the certificate and its key do not match".to_owned());
+        found
+            .problems
+            .push("tls: the certificate and its key do not match".to_owned());
         return found;
     };
     let round_trip_max = loaded.spec.timing().round_trip_max();
-    let handshake = TlsProbe::new(credentials, &loaded.spec.cluster).ok().map(Arc::new);
+    let handshake = TlsProbe::new(credentials, &loaded.spec.cluster)
+        .ok()
+        .map(Arc::new);
     let mut tried = JoinSet::new();
     for place in port_targets(loaded) {
         let (peers, handshake, me) = (peers.clone(), handshake.clone(), loaded.me.name.clone());
@@ -74,7 +81,9 @@ pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials)
             let way = connect(&place.address).await;
             let node = place.node.filter(|_| way == PortState::Open);
             let refusal = match node {
-                Some(node) => refusal(&peers, handshake.as_deref(), node, &place, me.as_str()).await,
+                Some(node) => {
+                    refusal(&peers, handshake.as_deref(), node, &place, me.as_str()).await
+                }
                 None => None,
             };
             let findings = match node.filter(|_| refusal.is_none()) {
@@ -82,23 +91,40 @@ pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials)
                 None => link_quality::Findings::default(),
             };
             let refusal = match refusal {
-                None if way == PortState::Open => lost_large_packets(handshake.as_deref(), &place).await,
+                None if way == PortState::Open => {
+                    lost_large_packets(handshake.as_deref(), &place).await
+                }
                 refusal => refusal,
             };
             (place, way, refusal, findings)
         });
     }
     let states = local_states(loaded, credentials, &loaded.spec.nodes).await;
-    found.problems.extend(known_with_another_disk(loaded, &states));
-    let truths = states.iter().filter_map(|answer| answer.health.as_ref()).flat_map(|health| &health.truths);
-    let unprobed = truths.filter(|truth| truth.segment_only);
     found
-        .warnings
-        .extend(unprobed.map(|truth| format!("floating IP `{}`: {SEGMENT_ONLY}", truth.floating_ip)));
+        .problems
+        .extend(known_with_another_disk(loaded, &states));
+    let truths = states
+        .iter()
+        .filter_map(|answer| answer.health.as_ref())
+        .flat_map(|health| &health.truths);
+    let unprobed = truths.filter(|truth| truth.segment_only);
+    found.warnings.extend(
+        unprobed.map(|truth| format!("floating IP `{}`: {SEGMENT_ONLY}", truth.floating_ip)),
+    );
     for (place, way, refusal, findings) in tried.join_all().await {
         let PortTarget { what, address, .. } = place;
-        found.problems.extend(findings.problems.iter().map(|finding| format!("{what}: {finding}")));
-        found.warnings.extend(findings.warnings.iter().map(|finding| format!("{what}: {finding}")));
+        found.problems.extend(
+            findings
+                .problems
+                .iter()
+                .map(|finding| format!("{what}: {finding}")),
+        );
+        found.warnings.extend(
+            findings
+                .warnings
+                .iter()
+                .map(|finding| format!("{what}: {finding}")),
+        );
         match way {
             PortState::Open => match refusal {
                 None => found.well += 1,
@@ -134,14 +160,20 @@ async fn refusal(
     };
     Some(match tried {
         Err(mismatch) => mismatch.describe("that node", TokioRuntime::wall_now()),
-        Ok(()) => format!("a server answers at {}, but it is not that node", place.address),
+        Ok(()) => format!(
+            "a server answers at {}, but it is not that node",
+            place.address
+        ),
     })
 }
 
 /// Returns the problem if large packets do not reach an API port. A peer port uses only small ones.
 async fn lost_large_packets(handshake: Option<&TlsProbe>, place: &PortTarget) -> Option<String> {
     let address = place.address.parse().ok().filter(|_| place.is_api)?;
-    handshake?.loses_large_packets(address, TIMEOUT).await.then(|| LARGE_PACKETS_LOST.to_owned())
+    handshake?
+        .loses_large_packets(address, TIMEOUT)
+        .await
+        .then(|| LARGE_PACKETS_LOST.to_owned())
 }
 
 /// Returns the local state of every node that responds.
@@ -158,18 +190,36 @@ async fn local_states(
     let endpoints = of.iter().map(|node| node.api).collect();
     let mut options = ClientOptions::new(endpoints, tls, server_name(&loaded.spec.cluster));
     options.dial = loaded.node.dial.clone();
-    let Ok(client) = Client::new(options) else { return Vec::new() };
-    client.local_states().await.into_iter().filter_map(|(_, answer)| answer.ok()).collect()
+    let Ok(client) = Client::new(options) else {
+        return Vec::new();
+    };
+    client
+        .local_states()
+        .await
+        .into_iter()
+        .filter_map(|(_, answer)| answer.ok())
+        .collect()
 }
 
 /// Returns the owner of each address, if this host's node runs and knows of a quorum.
-pub(super) async fn owners(loaded: &HostConfig, credentials: &TlsCredentials) -> BTreeMap<String, NodeId> {
+pub(super) async fn owners(
+    loaded: &HostConfig,
+    credentials: &TlsCredentials,
+) -> BTreeMap<String, NodeId> {
     // Files that are checked on another machine cause no call.
-    let own = is_local(loaded.me.api.ip()).unwrap_or(false).then(|| loaded.me.clone());
-    let states =
-        local_states(loaded, credentials, own.as_slice()).await.into_iter().filter(|it| it.has_quorum);
-    let addresses = states.filter_map(|it| it.state).flat_map(|state| state.floating_ips);
-    addresses.filter_map(|ip| Some((ip.name, NodeId(ip.owner?.node)))).collect()
+    let own = is_local(loaded.me.api.ip())
+        .unwrap_or(false)
+        .then(|| loaded.me.clone());
+    let states = local_states(loaded, credentials, own.as_slice())
+        .await
+        .into_iter()
+        .filter(|it| it.has_quorum);
+    let addresses = states
+        .filter_map(|it| it.state)
+        .flat_map(|state| state.floating_ips);
+    addresses
+        .filter_map(|ip| Some((ip.name, NodeId(ip.owner?.node))))
+        .collect()
 }
 
 /// Checks whether the cluster already knows this node although its data directory is empty. The cluster
@@ -182,13 +232,20 @@ fn known_with_another_disk(loaded: &HostConfig, states: &[v1::GetStateResponse])
         let mut nodes = answer.state.iter().flat_map(|state| &state.nodes);
         nodes.any(|node| node.id == loaded.me.id.0 && !node.incarnation.is_empty())
     });
-    let by = known?.health.as_ref().map_or("", |health| &health.node_name);
+    let by = known?
+        .health
+        .as_ref()
+        .map_or("", |health| &health.node_name);
     Some(another_disk(loaded.me.name.as_str(), by))
 }
 
 fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
     let dial = |address: SocketAddr| loaded.node.dial.resolve(address).to_string();
-    let others = loaded.spec.nodes.iter().filter(|node| node.id != loaded.me.id);
+    let others = loaded
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| node.id != loaded.me.id);
     let mut places: Vec<_> = others
         .flat_map(|node| {
             let of_peers = PortTarget {
@@ -209,7 +266,10 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
     if loaded.me.kind.serves() {
         let upstream = |upstream: &twinsite_model::spec::UpstreamSpec| PortTarget {
             what: format!("upstream {}", upstream.name),
-            address: upstream.address.parse().map_or_else(|_| upstream.address.clone(), dial),
+            address: upstream
+                .address
+                .parse()
+                .map_or_else(|_| upstream.address.clone(), dial),
             node: None,
             is_api: false,
         };
@@ -228,7 +288,12 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             is_api: false,
         });
         places.extend(servers);
-        let sentinels = loaded.spec.redis.sentinel.iter().flat_map(|sentinel| &sentinel.addresses);
+        let sentinels = loaded
+            .spec
+            .redis
+            .sentinel
+            .iter()
+            .flat_map(|sentinel| &sentinel.addresses);
         places.extend(sentinels.map(|address| PortTarget {
             what: "Sentinel".to_owned(),
             address: dial(*address),
@@ -250,10 +315,18 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
 fn host_and_port(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://")?;
     let authority = rest.split('/').next()?;
-    let host = authority.rsplit('@').next().filter(|host| !host.is_empty())?;
-    let has_port =
-        host.rsplit_once(':').is_some_and(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
-    Some(if has_port { host.to_owned() } else { format!("{host}:6379") })
+    let host = authority
+        .rsplit('@')
+        .next()
+        .filter(|host| !host.is_empty())?;
+    let has_port = host
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
+    Some(if has_port {
+        host.to_owned()
+    } else {
+        format!("{host}:6379")
+    })
 }
 
 async fn connect(address: &str) -> PortState {
@@ -296,7 +369,10 @@ mod tests {
     fn host_and_port_are_parsed_from_a_redis_url() {
         for (url, at) in [
             ("redis://10.3.0.9:6379/0", Some("10.3.0.9:6379")),
-            ("redis://ada:secret@redis.example", Some("redis.example:6379")),
+            (
+                "redis://ada:secret@redis.example",
+                Some("redis.example:6379"),
+            ),
             ("redis://", None),
         ] {
             assert_eq!(host_and_port(url).as_deref(), at, "{url}");
@@ -312,6 +388,9 @@ mod tests {
         let _listener = socket.listen(1).unwrap();
         assert_eq!(connect(&address).await, PortState::Open);
         // The resolver rejects an empty label without asking a name server.
-        assert!(matches!(connect("nobody..invalid:1").await, PortState::Closed(_)));
+        assert!(matches!(
+            connect("nobody..invalid:1").await,
+            PortState::Closed(_)
+        ));
     }
 }

@@ -14,17 +14,30 @@ pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings 
     let mut found = Findings::default();
     let uses_all = network && loaded.node.redis.is_some();
     let mut versions = Vec::new();
-    for spec in loaded.spec.redis.servers.iter().filter(|server| uses_all || server.node == loaded.me.name) {
-        let Some(server) = redis_server(&loaded.node, spec.address) else { continue };
-        let inspected = tokio::time::timeout(TIMEOUT, RedisAdmin::new(server, spec.address).examine()).await;
+    for spec in loaded
+        .spec
+        .redis
+        .servers
+        .iter()
+        .filter(|server| uses_all || server.node == loaded.me.name)
+    {
+        let Some(server) = redis_server(&loaded.node, spec.address) else {
+            continue;
+        };
+        let inspected =
+            tokio::time::timeout(TIMEOUT, RedisAdmin::new(server, spec.address).examine()).await;
         let place = format!("the Redis beside {} ({})", spec.node, spec.address);
         let why = match inspected.unwrap_or(Err(StoreDownReason::ResponseTimeout)) {
             Ok(seen) => {
                 if seen.disk_fails {
-                    found.warnings.push(format!("{place} cannot write to its disk; free space in its `dir`"));
+                    found.warnings.push(format!(
+                        "{place} cannot write to its disk; free space in its `dir`"
+                    ));
                 }
                 if seen.out_of_memory {
-                    found.warnings.push(format!("{place} rejects writes; raise its `maxmemory`"));
+                    found
+                        .warnings
+                        .push(format!("{place} rejects writes; raise its `maxmemory`"));
                 }
                 versions.push((spec.node.as_str(), seen.version));
                 continue;
@@ -32,10 +45,21 @@ pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings 
             Err(why) => why,
         };
         // A server that is down may simply not be started yet.
-        let is_misconfigured = matches!(why, StoreDownReason::Authentication | StoreDownReason::Protocol);
-        let list = if is_misconfigured { &mut found.problems } else { &mut found.warnings };
+        let is_misconfigured = matches!(
+            why,
+            StoreDownReason::Authentication | StoreDownReason::Protocol
+        );
+        let list = if is_misconfigured {
+            &mut found.problems
+        } else {
+            &mut found.warnings
+        };
         list.push(format!("{place}: {}", redis_failure(why)));
     }
-    found.warnings.extend(version_warning(versions.iter().map(|(node, version)| (*node, version.as_str()))));
+    found.warnings.extend(version_warning(
+        versions
+            .iter()
+            .map(|(node, version)| (*node, version.as_str())),
+    ));
     found
 }

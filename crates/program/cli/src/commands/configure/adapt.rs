@@ -13,8 +13,8 @@ use twinsite_caddyfile::{
 use twinsite_diagnostics::{Diagnostic, FileError, first_lines, read_text};
 use twinsite_model::SiteName;
 use twinsite_model::spec::{
-    self, AcmeSpec, CertificateSpec, Cidr, ClusterSpec, HealthSpec, RouteSpec, Scheme, UpstreamSpec,
-    matches_wildcards, validate,
+    self, AcmeSpec, CertificateSpec, Cidr, ClusterSpec, HealthSpec, RouteSpec, Scheme,
+    UpstreamSpec, matches_wildcards, validate,
 };
 use twinsite_node_config::config::read_cluster;
 
@@ -52,9 +52,13 @@ pub struct AdaptArguments {
 }
 
 fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
-    let (address, site) =
-        text.rsplit_once('=').ok_or("write HOST:PORT=SITE, as in `meet-1.example.org:3443=gra`")?;
-    Ok((address.to_owned(), site.parse().map_err(|error| format!("{error}"))?))
+    let (address, site) = text
+        .rsplit_once('=')
+        .ok_or("write HOST:PORT=SITE, as in `meet-1.example.org:3443=gra`")?;
+    Ok((
+        address.to_owned(),
+        site.parse().map_err(|error| format!("{error}"))?,
+    ))
 }
 
 /// Prints the converted Caddyfile, or all its errors.
@@ -65,15 +69,21 @@ pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     let document = match read(&name, &text, &ProcessEnvironment) {
         Ok(document) => document,
         Err(error) => {
-            let mut lines: Vec<_> = error.unset_variables.iter().map(ToString::to_string).collect();
+            let mut lines: Vec<_> = error
+                .unset_variables
+                .iter()
+                .map(ToString::to_string)
+                .collect();
             lines.insert(0, error.to_string());
             return Ok(print_errors(lines));
         }
     };
     if document.sites.is_empty() {
-        let problem =
-            "there is no site in this file; write one, such as `meet.example.org { ... }`, or check the path";
-        return Ok(print_errors([FileError::new(name, Diagnostic::new(problem))]));
+        let problem = "there is no site in this file; write one, such as `meet.example.org { ... }`, or check the path";
+        return Ok(print_errors([FileError::new(
+            name,
+            Diagnostic::new(problem),
+        )]));
     }
     let adapted = match adapt(&document, &adapt_options(arguments, cluster.as_ref())) {
         Ok(adapted) => adapted,
@@ -87,7 +97,9 @@ pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
 }
 
 /// Prints each error on its own line.
-fn print_errors(errors: impl IntoIterator<Item: std::fmt::Display, IntoIter: ExactSizeIterator>) -> Exit {
+fn print_errors(
+    errors: impl IntoIterator<Item: std::fmt::Display, IntoIter: ExactSizeIterator>,
+) -> Exit {
     anstream::eprintln!("{}", first_lines(errors));
     Exit::Wrong
 }
@@ -96,7 +108,10 @@ fn adapt_options(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> A
     let sites = cluster.into_iter().flat_map(|cluster| &cluster.sites);
     AdaptOptions {
         upstream_sites: arguments.upstream_sites.iter().cloned().collect(),
-        known_sites: sites.filter(|site| !site.witness).map(|site| site.name.clone()).collect(),
+        known_sites: sites
+            .filter(|site| !site.witness)
+            .map(|site| site.name.clone())
+            .collect(),
         site: arguments.site.clone(),
         keep_ip_hash: arguments.keep_ip_hash,
         has_certificates: cluster
@@ -106,8 +121,17 @@ fn adapt_options(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> A
 
 /// Rejects an `--upstream-site` for an unknown upstream, which is probably a typo.
 fn check_named(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<(), CliError> {
-    let is_known = |address: &String| adapted.upstreams.iter().any(|upstream| upstream.address == *address);
-    match arguments.upstream_sites.iter().find(|(address, _)| !is_known(address)) {
+    let is_known = |address: &String| {
+        adapted
+            .upstreams
+            .iter()
+            .any(|upstream| upstream.address == *address)
+    };
+    match arguments
+        .upstream_sites
+        .iter()
+        .find(|(address, _)| !is_known(address))
+    {
         Some((address, _)) => Err(CliError::Usage(format!(
             "--upstream-site {address}: the Caddyfile has no such upstream; use the host and port shown as `address` under [[upstream]]"
         ))),
@@ -157,8 +181,9 @@ fn print_part(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<Exi
         health: adapted.health.as_ref(),
         proxy: says_of_proxy.then_some(proxy),
     };
-    let text = toml::to_string(&part)
-        .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+    let text = toml::to_string(&part).map_err(|error| {
+        CliError::Usage(format!("TOML cannot hold this specification: {error}"))
+    })?;
     print(arguments, &part, &text, &adapted.traps, &[])
 }
 
@@ -169,16 +194,25 @@ fn print_whole(
 ) -> Result<Exit, CliError> {
     let former_ips = cluster.floating_ips.clone();
     adapted.put_into(&mut cluster);
-    let text = spec::to_toml(&cluster)
-        .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+    let text = spec::to_toml(&cluster).map_err(|error| {
+        CliError::Usage(format!("TOML cannot hold this specification: {error}"))
+    })?;
     // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
         // Positions in the merged text would not be those of any file.
         Err(error) => return Ok(print_errors([error.in_file(arguments.file.display(), "")])),
     };
-    let mut warnings: Vec<_> = validate::warnings(&cluster).iter().map(ToString::to_string).collect();
-    for (ip, _) in cluster.floating_ips.iter().zip(&former_ips).filter(|(ip, former)| ip != former) {
+    let mut warnings: Vec<_> = validate::warnings(&cluster)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    for (ip, _) in cluster
+        .floating_ips
+        .iter()
+        .zip(&former_ips)
+        .filter(|(ip, former)| ip != former)
+    {
         warnings.push(format!(
             "floating_ip ({}): it now has `ports = {:?}` and `tls_ports = {:?}`; open them in your firewalls",
             ip.name, ip.ports, ip.tls_ports
@@ -186,8 +220,7 @@ fn print_whole(
     }
     let is_of_https = |route: &RouteSpec| route.matches.scheme == Some(Scheme::Https);
     if cluster.routes.iter().any(is_of_https) && !cluster.speaks_tls() {
-        let what =
-            "route: some routes match only HTTPS, but no port uses TLS; set `tls_ports` in [[floating_ip]]";
+        let what = "route: some routes match only HTTPS, but no port uses TLS; set `tls_ports` in [[floating_ip]]";
         warnings.push(what.to_owned());
     }
     print(arguments, &cluster, &text, &adapted.traps, &warnings)
@@ -204,7 +237,9 @@ fn print(
         let traps = traps
             .iter()
             .map(|trap| json!({ "place": trap.place.to_string(), "what": trap.what, "remedy": trap.remedy }));
-        output::json(&json!({ "spec": spec, "traps": traps.collect::<Vec<_>>(), "warnings": warnings }))?;
+        output::json(
+            &json!({ "spec": spec, "traps": traps.collect::<Vec<_>>(), "warnings": warnings }),
+        )?;
         return Ok(Exit::Done);
     }
     for trap in traps {
@@ -229,7 +264,10 @@ impl SourceEnvironment for ProcessEnvironment {
     }
 
     fn files(&self, pattern: &str, from: &str) -> Result<Vec<(String, String)>, String> {
-        let path = Path::new(from).parent().unwrap_or_else(|| Path::new("")).join(pattern);
+        let path = Path::new(from)
+            .parent()
+            .unwrap_or_else(|| Path::new(""))
+            .join(pattern);
         let mut files = Vec::new();
         let paths = matching(&path)?;
         if paths.len() > IMPORTED_FILES_MAX {
@@ -253,9 +291,14 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     if !written.contains('*') {
         return Ok(vec![path.to_owned()]);
     }
-    let folder =
-        path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    let pattern = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let folder = path
+        .parent()
+        .filter(|folder| !folder.as_os_str().is_empty())
+        .unwrap_or_else(|| Path::new("."));
+    let pattern = path
+        .file_name()
+        .map(|name| name.to_string_lossy().into_owned())
+        .unwrap_or_default();
     if folder.to_string_lossy().contains('*') {
         return Err("`*` is allowed only in the file name, not in a folder name".to_owned());
     }
@@ -266,7 +309,10 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     };
     for entry in entries {
         let path = entry.map_err(|error| error.to_string())?.path();
-        let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        let name = path
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default();
         // Skip hidden files, such as an editor's backup copies.
         if !name.starts_with('.') && matches_wildcards(&pattern, &name) && path.is_file() {
             found.push(path);
@@ -283,29 +329,49 @@ mod tests {
     #[test]
     fn imports_are_relative_to_the_importing_file() {
         let folder = tempfile::tempdir().unwrap();
-        for (name, text) in [("b.caddy", "respond 2"), ("a.caddy", "respond 1"), (".c.caddy", "respond 3")] {
+        for (name, text) in [
+            ("b.caddy", "respond 2"),
+            ("a.caddy", "respond 1"),
+            (".c.caddy", "respond 3"),
+        ] {
             fs::write(folder.path().join(name), text).unwrap();
         }
         let from = folder.path().join("Caddyfile");
-        let files = ProcessEnvironment.files("*.caddy", &from.to_string_lossy()).unwrap();
+        let files = ProcessEnvironment
+            .files("*.caddy", &from.to_string_lossy())
+            .unwrap();
         let texts: Vec<_> = files.iter().map(|(_, text)| text.as_str()).collect();
         assert_eq!(texts, ["respond 1", "respond 2"]);
-        assert!(ProcessEnvironment.files("none", &from.to_string_lossy()).is_err());
-        assert_eq!(ProcessEnvironment.files("none*", &from.to_string_lossy()), Ok(Vec::new()));
-        assert_eq!(ProcessEnvironment.files("none/*.caddy", &from.to_string_lossy()), Ok(Vec::new()));
+        assert!(
+            ProcessEnvironment
+                .files("none", &from.to_string_lossy())
+                .is_err()
+        );
+        assert_eq!(
+            ProcessEnvironment.files("none*", &from.to_string_lossy()),
+            Ok(Vec::new())
+        );
+        assert_eq!(
+            ProcessEnvironment.files("none/*.caddy", &from.to_string_lossy()),
+            Ok(Vec::new())
+        );
     }
 
     #[test]
     fn a_caddyfile_replaces_the_upstreams_and_routes_of_a_cluster() {
         let text = include_str!("../../../../../core/caddyfile/examples/meeting-ha.Caddyfile");
-        let mut cluster =
-            spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml")).unwrap();
+        let mut cluster = spec::from_toml(include_str!(
+            "../../../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
         let adapt_options = AdaptOptions {
             known_sites: cluster.sites.iter().map(|site| site.name.clone()).collect(),
             ..AdaptOptions::default()
         };
         let document = read("Caddyfile", text, &ProcessEnvironment).unwrap();
-        adapt(&document, &adapt_options).unwrap().put_into(&mut cluster);
+        adapt(&document, &adapt_options)
+            .unwrap()
+            .put_into(&mut cluster);
         let written = spec::to_toml(&cluster).unwrap();
         assert_eq!(spec::from_toml(&written).unwrap(), cluster);
         assert_eq!(cluster.upstreams.len(), 4);

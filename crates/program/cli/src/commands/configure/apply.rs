@@ -26,9 +26,14 @@ pub(crate) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let proposed = SpecProposal {
         wanted: &wanted,
-        undoes: RevertPolicy::ByAccident { ask: !arguments.yes },
+        undoes: RevertPolicy::ByAccident {
+            ask: !arguments.yes,
+        },
         force: arguments.force,
-        trial: arguments.trial.map(|length| TrialRequest { length: length.0, waits: !arguments.no_wait }),
+        trial: arguments.trial.map(|length| TrialRequest {
+            length: length.0,
+            waits: !arguments.no_wait,
+        }),
     };
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
@@ -84,13 +89,22 @@ pub(crate) async fn propose_spec(
     let found = changes(&former, wanted);
     // A JSON dry run keeps the same output format when there are no changes.
     if found.is_empty() && !(dry_run && arguments.json) {
-        return done(arguments, revision, "nothing changes: this is what the cluster has agreed on");
+        return done(
+            arguments,
+            revision,
+            "nothing changes: this is what the cluster has agreed on",
+        );
     }
     let reverted = match proposed.undoes {
         RevertPolicy::OnPurpose => Vec::new(),
-        RevertPolicy::ByAccident { .. } => reverted::find(&earlier_specs(client).await, &former, &found),
+        RevertPolicy::ByAccident { .. } => {
+            reverted::find(&earlier_specs(client).await, &former, &found)
+        }
     };
-    let warnings: Vec<_> = validate::warnings(wanted).iter().map(ToString::to_string).collect();
+    let warnings: Vec<_> = validate::warnings(wanted)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     if dry_run {
         let checked = client.check_spec(&json_of(wanted), proposed.force).await?;
         let refusal = Some(checked.refusal).filter(|refusal| !refusal.is_empty());
@@ -99,21 +113,43 @@ pub(crate) async fn propose_spec(
             (found, warnings)
         } else {
             let change = |v1::SpecChange { key, before, after }| Change { key, before, after };
-            (checked.changes.into_iter().map(change).collect(), checked.warnings)
+            (
+                checked.changes.into_iter().map(change).collect(),
+                checked.warnings,
+            )
         };
-        return preview(arguments, &Preview { revision, found, reverted, warnings, refusal });
+        return preview(
+            arguments,
+            &Preview {
+                revision,
+                found,
+                reverted,
+                warnings,
+                refusal,
+            },
+        );
     }
     // The probes only warn, so a cluster that cannot run them takes the change without.
-    let checked = client.check_spec(&json_of(wanted), proposed.force).await.unwrap_or_default();
-    let warnings = if checked.spec_revision == 0 { warnings } else { checked.warnings };
+    let checked = client
+        .check_spec(&json_of(wanted), proposed.force)
+        .await
+        .unwrap_or_default();
+    let warnings = if checked.spec_revision == 0 {
+        warnings
+    } else {
+        checked.warnings
+    };
     let breaks_route = !checked.broken_routes.is_empty() && proposed.trial.is_none();
     if arguments.json {
         list(&[], &[], &warnings)?;
     } else {
         list(&found, &reverted, &warnings)?;
-        let uses = proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
+        let uses =
+            proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
         if uses && (breaks_route || !reverted.is_empty()) && !confirm::ask("Apply anyway?")? {
-            return Err(CliError::Refused("cancelled; the specification is unchanged".to_owned()));
+            return Err(CliError::Refused(
+                "cancelled; the specification is unchanged".to_owned(),
+            ));
         }
     }
     let applied = apply(client, &former, proposed, seen).await?;
@@ -137,7 +173,14 @@ async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions),
     let state = client.state().await?.state.unwrap_or_default();
     let spec = stored_spec(&state.spec_json)?;
     let own = (state.format >= Format::API.0).then_some(Revision(state.spec_revision));
-    Ok((spec, ReadRevisions { state: Revision(state.revision), spec: own, format: Format(state.format) }))
+    Ok((
+        spec,
+        ReadRevisions {
+            state: Revision(state.revision),
+            spec: own,
+            format: Format(state.format),
+        },
+    ))
 }
 
 /// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are ignored,
@@ -146,7 +189,11 @@ async fn earlier_specs(client: &Client) -> Vec<SpecHistoryEntry> {
     let specs = client.specs().await.unwrap_or_default();
     let read = |earlier: v1::EarlierSpec| {
         let spec = spec::stored_from_json(earlier.spec_json.as_bytes()).ok()?;
-        Some(SpecHistoryEntry { spec, replaced_by: earlier.replaced_by, until: WallTime(earlier.until_ms) })
+        Some(SpecHistoryEntry {
+            spec,
+            replaced_by: earlier.replaced_by,
+            until: WallTime(earlier.until_ms),
+        })
     };
     specs.earlier.into_iter().filter_map(read).collect()
 }
@@ -161,14 +208,20 @@ struct Preview {
 }
 
 fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliError> {
-    let Preview { revision, found, reverted, warnings, refusal } = preview;
+    let Preview {
+        revision,
+        found,
+        reverted,
+        warnings,
+        refusal,
+    } = preview;
     if arguments.json {
-        let changes = found
-            .iter()
-            .map(|change| json!({ "key": change.key, "before": change.before, "after": change.after }));
-        let reverts = reverted
-            .iter()
-            .map(|reverted| json!({ "by": reverted.by, "at_ms": reverted.at.0, "keys": reverted.keys }));
+        let changes = found.iter().map(
+            |change| json!({ "key": change.key, "before": change.before, "after": change.after }),
+        );
+        let reverts = reverted.iter().map(
+            |reverted| json!({ "by": reverted.by, "at_ms": reverted.at.0, "keys": reverted.keys }),
+        );
         output::json(&json!({
             "revision": revision.0,
             "changes": changes.collect::<Vec<_>>(),
@@ -176,18 +229,31 @@ fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliEr
             "reverts": reverts.collect::<Vec<_>>(),
             "refusal": refusal,
         }))?;
-        return Ok(if refusal.is_some() { Exit::Refused } else { Exit::Done });
+        return Ok(if refusal.is_some() {
+            Exit::Refused
+        } else {
+            Exit::Done
+        });
     }
     list(found, reverted, warnings)?;
     if let Some(refusal) = refusal {
-        return Err(CliError::Refused(format!("`apply` would refuse this: {refusal}")));
+        return Err(CliError::Refused(format!(
+            "`apply` would refuse this: {refusal}"
+        )));
     }
-    output::line(&format!("{}; nothing was changed (--dry-run)", format_change_count(found)))?;
+    output::line(&format!(
+        "{}; nothing was changed (--dry-run)",
+        format_change_count(found)
+    ))?;
     Ok(Exit::Done)
 }
 
 /// Prints the changes and warnings as text.
-fn list(found: &[Change], reverted: &[RevertedChange], warnings: &[String]) -> Result<(), CliError> {
+fn list(
+    found: &[Change],
+    reverted: &[RevertedChange],
+    warnings: &[String],
+) -> Result<(), CliError> {
     for change in found {
         output::line(&change.to_string())?;
     }
@@ -195,7 +261,11 @@ fn list(found: &[Change], reverted: &[RevertedChange], warnings: &[String]) -> R
         anstream::eprintln!("warning: {warning}");
     }
     for RevertedChange { by, at, keys } in reverted {
-        anstream::eprintln!("warning: this undoes what {by} applied {} ago: {}", ago(at.0), keys.join(", "));
+        anstream::eprintln!(
+            "warning: this undoes what {by} applied {} ago: {}",
+            ago(at.0),
+            keys.join(", ")
+        );
     }
     if !reverted.is_empty() {
         anstream::eprintln!(
@@ -227,9 +297,20 @@ async fn apply(
     };
     if let Some(revision) = seen.spec {
         let applied = client
-            .replace_spec(json, revision, proposed.force, proposed.trial.map(|trial| trial.length))
+            .replace_spec(
+                json,
+                revision,
+                proposed.force,
+                proposed.trial.map(|trial| trial.length),
+            )
             .await;
-        return applied.map_err(|error| if is_stale(&error) { overtaken() } else { error.into() });
+        return applied.map_err(|error| {
+            if is_stale(&error) {
+                overtaken()
+            } else {
+                error.into()
+            }
+        });
     }
     let mut revision = seen.state;
     for _ in 0..TRIES {

@@ -23,24 +23,42 @@ struct KeyEntry {
 
 /// Follows references and `Option`s to the schema of the value.
 fn resolve<'a>(root: &'a Value, schema: &'a Value) -> &'a Value {
-    let target = schema["$ref"].as_str().and_then(|reference| root.pointer(reference.strip_prefix('#')?));
-    let choice = || schema["anyOf"].as_array()?.iter().find(|choice| choice["type"] != "null");
-    target.or_else(choice).map_or(schema, |inner| resolve(root, inner))
+    let target = schema["$ref"]
+        .as_str()
+        .and_then(|reference| root.pointer(reference.strip_prefix('#')?));
+    let choice = || {
+        schema["anyOf"]
+            .as_array()?
+            .iter()
+            .find(|choice| choice["type"] != "null")
+    };
+    target
+        .or_else(choice)
+        .map_or(schema, |inner| resolve(root, inner))
 }
 
 fn description(schema: &Value) -> String {
-    schema["description"].as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
+    schema["description"]
+        .as_str()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Returns the alternatives of an enumeration, each with its description.
 fn alternatives(schema: &Value) -> impl Iterator<Item = String> {
-    schema["oneOf"].as_array().into_iter().flatten().map(|choice| {
-        let value = match choice["required"][0].as_str() {
-            Some(key) => format!("{{ {key} = ... }}"),
-            None => choice.get("const").unwrap_or(&choice["enum"]).to_string(),
-        };
-        format!("`{value}`: {}", description(choice))
-    })
+    schema["oneOf"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|choice| {
+            let value = match choice["required"][0].as_str() {
+                Some(key) => format!("{{ {key} = ... }}"),
+                None => choice.get("const").unwrap_or(&choice["enum"]).to_string(),
+            };
+            format!("`{value}`: {}", description(choice))
+        })
 }
 
 /// Appends a table, and then the tables inside it.
@@ -50,17 +68,31 @@ fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &m
     let properties = schema["properties"].as_object().into_iter().flatten();
     for (name, property) in properties.filter(|(_, property)| property["deprecated"] != true) {
         let value = resolve(root, property);
-        let element = value.get("items").map_or(value, |items| resolve(root, items));
+        let element = value
+            .get("items")
+            .map_or(value, |items| resolve(root, items));
         if element.get("properties").is_some() {
-            let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            let header =
-                if value.get("items").is_some() { format!("[[{path}]]") } else { format!("[{path}]") };
-            let table = KeyTable { header, description: description(property), keys: Vec::new() };
+            let path = if path.is_empty() {
+                name.clone()
+            } else {
+                format!("{path}.{name}")
+            };
+            let header = if value.get("items").is_some() {
+                format!("[[{path}]]")
+            } else {
+                format!("[{path}]")
+            };
+            let table = KeyTable {
+                header,
+                description: description(property),
+                keys: Vec::new(),
+            };
             collect(root, table, &path, element, tables);
             continue;
         }
-        let is_required =
-            schema["required"].as_array().is_some_and(|keys| keys.iter().any(|key| key == name));
+        let is_required = schema["required"]
+            .as_array()
+            .is_some_and(|keys| keys.iter().any(|key| key == name));
         let default = match &property["default"] {
             _ if is_required => "required".to_owned(),
             Value::Null if path == "timing" => profile_defaults(name),
@@ -69,8 +101,15 @@ fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &m
             Value::Null => "not set".to_owned(),
             default => format!("`{default}`"),
         };
-        let parts: Vec<_> = [description(property)].into_iter().chain(alternatives(element)).collect();
-        tables[index].keys.push(KeyEntry { name: name.clone(), default, description: parts.join(" ") });
+        let parts: Vec<_> = [description(property)]
+            .into_iter()
+            .chain(alternatives(element))
+            .collect();
+        tables[index].keys.push(KeyEntry {
+            name: name.clone(),
+            default,
+            description: parts.join(" "),
+        });
     }
 }
 
@@ -91,12 +130,18 @@ fn profile_defaults(key: &str) -> String {
         };
         format!("{profile}: `\"{}\"`", HumanDuration(duration))
     };
-    [Profile::Wan, Profile::Region, Profile::Lan].map(value).join(", ")
+    [Profile::Wan, Profile::Region, Profile::Lan]
+        .map(value)
+        .join(", ")
 }
 
 fn tables(schema: &Value) -> Vec<KeyTable> {
     let mut tables = Vec::new();
-    let top = KeyTable { header: String::new(), description: description(schema), keys: Vec::new() };
+    let top = KeyTable {
+        header: String::new(),
+        description: description(schema),
+        keys: Vec::new(),
+    };
     collect(schema, top, "", schema, &mut tables);
     tables
 }
@@ -104,8 +149,11 @@ fn tables(schema: &Value) -> Vec<KeyTable> {
 /// Returns the page `twinsite-FILE(5)` about `FILE.toml`.
 pub(crate) fn manual_page(file: &str, schema: &Value) -> String {
     let mut roff = Roff::new();
-    roff.control("TH", [&*format!("twinsite-{file}"), "5"]).control("nh", []).control("ad", ["l"]);
-    roff.control("SH", ["NAME"]).text([roman(format!("twinsite-{file} - keys of {file}.toml"))]);
+    roff.control("TH", [&*format!("twinsite-{file}"), "5"])
+        .control("nh", [])
+        .control("ad", ["l"]);
+    roff.control("SH", ["NAME"])
+        .text([roman(format!("twinsite-{file} - keys of {file}.toml"))]);
     roff.control("SH", ["DESCRIPTION"]);
     for table in tables(schema) {
         if !table.header.is_empty() {
@@ -113,9 +161,15 @@ pub(crate) fn manual_page(file: &str, schema: &Value) -> String {
         }
         roff.text([roman(table.description.replace('`', ""))]);
         for key in table.keys {
-            let default =
-                if key.default == "required" { key.default } else { format!("default: {}", key.default) };
-            roff.control("TP", []).text([bold(key.name), roman(format!(" ({})", default.replace('`', "")))]);
+            let default = if key.default == "required" {
+                key.default
+            } else {
+                format!("default: {}", key.default)
+            };
+            roff.control("TP", []).text([
+                bold(key.name),
+                roman(format!(" ({})", default.replace('`', ""))),
+            ]);
             roff.text([roman(key.description.replace('`', ""))]);
         }
     }
@@ -142,9 +196,21 @@ mod tests {
                 if !table.keys.is_empty() {
                     page += "\n| key | default | description |\n|---|---|---|\n";
                 }
-                for KeyEntry { name, default, description } in table.keys {
-                    assert!(!description.is_empty(), "{file} {}: {name} has no description", table.header);
-                    page += &format!("| `{name}` | {default} | {} |\n", description.replace('|', "\\|"));
+                for KeyEntry {
+                    name,
+                    default,
+                    description,
+                } in table.keys
+                {
+                    assert!(
+                        !description.is_empty(),
+                        "{file} {}: {name} has no description",
+                        table.header
+                    );
+                    page += &format!(
+                        "| `{name}` | {default} | {} |\n",
+                        description.replace('|', "\\|")
+                    );
                 }
             }
         }
@@ -153,8 +219,13 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_key_with_its_default() {
-        let (path, page) =
-            (concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/configuration.md"), markdown());
+        let (path, page) = (
+            concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/../../../docs/reference/configuration.md"
+            ),
+            markdown(),
+        );
         for expected in [
             "### `[[floating_ip]]`",
             "| `failovers_max` | `2` |",

@@ -42,7 +42,11 @@ pub(super) fn find(
         let back = changes(current, &earlier.spec);
         for change in left.extract_if(.., |change| back.contains(change)) {
             let (by, at) = (earlier.replaced_by.clone(), earlier.until);
-            let reverted = found.entry(age).or_insert_with(|| RevertedChange { by, at, keys: Vec::new() });
+            let reverted = found.entry(age).or_insert_with(|| RevertedChange {
+                by,
+                at,
+                keys: Vec::new(),
+            });
             reverted.keys.push(change.key.clone());
         }
     }
@@ -63,7 +67,11 @@ mod tests {
     }
 
     fn replaced(spec: ClusterSpec, by: &str, at: u64) -> SpecHistoryEntry {
-        SpecHistoryEntry { spec, replaced_by: by.to_owned(), until: WallTime(at) }
+        SpecHistoryEntry {
+            spec,
+            replaced_by: by.to_owned(),
+            until: WallTime(at),
+        }
     }
 
     /// Bob adds an upstream. Ada's file is older than that, and has a change of her own.
@@ -76,10 +84,20 @@ mod tests {
             spec.upstreams.push(new);
         });
         let file = with(|spec| spec.health.rise += 1);
-        let earlier = [replaced(with(|spec| spec.health.fall += 1), "ada", 10), replaced(old, "bob", 20)];
+        let earlier = [
+            replaced(with(|spec| spec.health.fall += 1), "ada", 10),
+            replaced(old, "bob", 20),
+        ];
         let reverted = find(&earlier, &current, &changes(&current, &file));
         let keys = vec!["upstream (new)".to_owned()];
-        assert_eq!(reverted, [RevertedChange { by: "bob".to_owned(), at: WallTime(20), keys }]);
+        assert_eq!(
+            reverted,
+            [RevertedChange {
+                by: "bob".to_owned(),
+                at: WallTime(20),
+                keys
+            }]
+        );
     }
 
     #[test]

@@ -75,12 +75,17 @@ mod tests {
                 .iter()
                 .map(|(key, value)| {
                     let at = format!("{at}.{key}");
-                    let schema = schema["properties"].get(key).or(schema.get("additionalProperties"));
+                    let schema = schema["properties"]
+                        .get(key)
+                        .or(schema.get("additionalProperties"));
                     let schema = schema.unwrap_or_else(|| panic!("{at} is not in the schema"));
                     1 + check_keys(root, schema, value, &at)
                 })
                 .sum(),
-            Value::Array(list) => list.iter().map(|one| check_keys(root, &schema["items"], one, at)).sum(),
+            Value::Array(list) => list
+                .iter()
+                .map(|one| check_keys(root, &schema["items"], one, at))
+                .sum(),
             _ => 0,
         }
     }
@@ -88,12 +93,21 @@ mod tests {
     #[test]
     fn the_examples_match_their_schemas() {
         let examples = [
-            (of_cluster(), include_str!("../../../../../../deploy/example/cluster.toml")),
-            (of_node(), include_str!("../../../../../../deploy/example/node.toml")),
+            (
+                of_cluster(),
+                include_str!("../../../../../../deploy/example/cluster.toml"),
+            ),
+            (
+                of_node(),
+                include_str!("../../../../../../deploy/example/node.toml"),
+            ),
         ];
         for (schema, text) in examples {
             let schema = serde_json::to_value(schema).unwrap();
-            assert_eq!(schema["additionalProperties"], false, "a misspelt key must not pass");
+            assert_eq!(
+                schema["additionalProperties"], false,
+                "a misspelt key must not pass"
+            );
             let file: toml::Table = toml::from_str(text).unwrap();
             let file = serde_json::to_value(file).unwrap();
             assert!(check_keys(&schema, &schema, &file, "") > 10);

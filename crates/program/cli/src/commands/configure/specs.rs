@@ -22,30 +22,42 @@ pub(crate) async fn run(command: &SpecCommand) -> Result<Exit, CliError> {
 }
 
 async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
-    let (specs, exit) = read(&connect(&arguments.client)?, async |client| client.specs().await).await?;
+    let (specs, exit) = read(&connect(&arguments.client)?, async |client| {
+        client.specs().await
+    })
+    .await?;
     let json = match arguments.revision {
         Some(revision) if revision != specs.spec_revision => &find(&specs, revision)?.spec_json,
         _ => &specs.spec_json,
     };
     let spec = stored_spec(json)?;
     if arguments.client.json {
-        output::line(&twinsite_diagnostics::printable_document(&String::from_utf8_lossy(&spec::to_json(
-            &spec,
-        ))))?;
+        output::line(&twinsite_diagnostics::printable_document(
+            &String::from_utf8_lossy(&spec::to_json(&spec)),
+        ))?;
     } else {
-        let text = spec::to_toml(&spec)
-            .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+        let text = spec::to_toml(&spec).map_err(|error| {
+            CliError::Usage(format!("TOML cannot hold this specification: {error}"))
+        })?;
         let printable = twinsite_diagnostics::printable_document(&text);
         // A string in single quotes has no escapes, and a saved copy must keep its meaning.
         let is_same = || printable.parse::<toml::Table>().ok() == text.parse().ok();
-        let escapes = std::io::IsTerminal::is_terminal(&std::io::stdout()) || printable == text || is_same();
-        output::line(if escapes { printable.trim_end() } else { text.trim_end() })?;
+        let escapes =
+            std::io::IsTerminal::is_terminal(&std::io::stdout()) || printable == text || is_same();
+        output::line(if escapes {
+            printable.trim_end()
+        } else {
+            text.trim_end()
+        })?;
     }
     Ok(exit)
 }
 
 async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
-    let (specs, exit) = read(&connect(&arguments.client)?, async |client| client.specs().await).await?;
+    let (specs, exit) = read(&connect(&arguments.client)?, async |client| {
+        client.specs().await
+    })
+    .await?;
     if arguments.client.json {
         let earlier = specs.earlier.iter().map(|earlier| {
             json!({
@@ -60,19 +72,37 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
         return Ok(exit);
     }
     let mut table = output::table(&["REVISION", "APPLIED", "BY", "CHANGES"]);
-    let earlier = specs.earlier.iter().map(|earlier| (earlier.revision, &earlier.spec_json));
+    let earlier = specs
+        .earlier
+        .iter()
+        .map(|earlier| (earlier.revision, &earlier.spec_json));
     let all = earlier.chain([(specs.spec_revision, &specs.spec_json)]);
     // Each entry knows who replaced it, and so who applied the next one.
     let predecessors = std::iter::once(None).chain(specs.earlier.iter().map(Some));
     for ((revision, json), former) in all.zip(predecessors) {
-        let in_force = if revision == specs.spec_revision { " (in force)" } else { "" };
+        let in_force = if revision == specs.spec_revision {
+            " (in force)"
+        } else {
+            ""
+        };
         let mut row = vec![format!("{revision}{in_force}")];
         if let Some(former) = former {
             let changed = diff::changes(&stored_spec(&former.spec_json)?, &stored_spec(json)?);
-            let first = changed.first().map(|change| change.key.clone()).unwrap_or_default();
+            let first = changed
+                .first()
+                .map(|change| change.key.clone())
+                .unwrap_or_default();
             let more = changed.len().saturating_sub(1);
-            let what = if more == 0 { first } else { format!("{first} and {more} more") };
-            row.extend([format!("{} ago", ago(former.until_ms)), former.replaced_by.clone(), what]);
+            let what = if more == 0 {
+                first
+            } else {
+                format!("{first} and {more} more")
+            };
+            row.extend([
+                format!("{} ago", ago(former.until_ms)),
+                former.replaced_by.clone(),
+                what,
+            ]);
         } else {
             row.extend(["-", "-", "the oldest that the cluster keeps"].map(str::to_owned));
         }

@@ -27,8 +27,7 @@ pub(super) fn require_format(agreed: Format) -> Result<(), CliError> {
     if agreed >= Format(17) {
         return Ok(());
     }
-    let problem =
-        "--trial needs version 0.17 on every node; finish the upgrade, or apply the change without a trial";
+    let problem = "--trial needs version 0.17 on every node; finish the upgrade, or apply the change without a trial";
     Err(CliError::Refused(problem.to_owned()))
 }
 
@@ -40,17 +39,26 @@ pub(super) async fn follow(
     applied: Revision,
     text: &str,
 ) -> Result<Exit, CliError> {
-    let begun = format!("{text}, on trial for {}", duration(request.length.as_secs().saturating_mul(1_000)));
+    let begun = format!(
+        "{text}, on trial for {}",
+        duration(request.length.as_secs().saturating_mul(1_000))
+    );
     if !request.waits {
         return done(arguments, applied, &begun);
     }
     if !arguments.json {
-        output::line(&format!("{begun}; the trial goes on if you stop this command"))?;
+        output::line(&format!(
+            "{begun}; the trial goes on if you stop this command"
+        ))?;
     }
     let outcome = async {
         loop {
             // The change may have cut this command off, until the cluster undoes it.
-            let trial = client.state().await.ok().and_then(|answer| answer.state?.trial);
+            let trial = client
+                .state()
+                .await
+                .ok()
+                .and_then(|answer| answer.state?.trial);
             if let Some(verdict) = trial.and_then(|trial| verdict(&trial, applied)) {
                 return verdict;
             }
@@ -69,18 +77,19 @@ pub(super) async fn follow(
 /// Returns `None` while the trial runs.
 fn verdict(trial: &v1::Trial, applied: Revision) -> Option<Result<&'static str, String>> {
     if trial.revision != applied.0 {
-        let problem =
-            "another trial has begun meanwhile; `twinsite spec history` shows what became of this change";
+        let problem = "another trial has begun meanwhile; `twinsite spec history` shows what became of this change";
         return (trial.revision > applied.0).then(|| Err(problem.to_owned()));
     }
     let failure = one_line(&trial.failure);
     match trial.outcome() {
         v1::TrialOutcome::Unspecified => None,
         v1::TrialOutcome::Kept => Some(Ok("the change has passed its trial, and stays")),
-        v1::TrialOutcome::Superseded => Some(Ok("a later change ended the trial; both changes stay")),
-        v1::TrialOutcome::Undone => {
-            Some(Err(format!("the change failed its trial, and was undone: {failure}")))
+        v1::TrialOutcome::Superseded => {
+            Some(Ok("a later change ended the trial; both changes stay"))
         }
+        v1::TrialOutcome::Undone => Some(Err(format!(
+            "the change failed its trial, and was undone: {failure}"
+        ))),
         v1::TrialOutcome::Failed => Some(Err(format!(
             "the change failed its trial, but the former specification no longer fits: {failure}; correct the file, and apply it"
         ))),
@@ -94,7 +103,11 @@ mod tests {
     #[test]
     fn only_the_own_trial_can_pass() {
         let verdict_of = |revision, outcome: v1::TrialOutcome| {
-            let trial = v1::Trial { revision, outcome: outcome.into(), ..v1::Trial::default() };
+            let trial = v1::Trial {
+                revision,
+                outcome: outcome.into(),
+                ..v1::Trial::default()
+            };
             verdict(&trial, Revision(7)).map(|verdict| verdict.is_ok())
         };
         assert_eq!(verdict_of(7, v1::TrialOutcome::Unspecified), None);

@@ -59,7 +59,10 @@ pub struct LiveArguments {
 impl LiveArguments {
     /// Returns the connection options.
     pub fn client(&self, json: bool) -> ClientArguments {
-        ClientArguments { client: self.client.clone(), json }
+        ClientArguments {
+            client: self.client.clone(),
+            json,
+        }
     }
 }
 
@@ -224,7 +227,10 @@ pub struct RandomArguments {
 }
 
 fn minutes(text: &str) -> Result<u32, String> {
-    let minutes = text.parse().ok().filter(|minutes| MINUTES.contains(minutes));
+    let minutes = text
+        .parse()
+        .ok()
+        .filter(|minutes| MINUTES.contains(minutes));
     minutes.ok_or_else(|| format!("use {} to {}", MINUTES.start(), MINUTES.end()))
 }
 
@@ -272,7 +278,11 @@ pub enum ReportFormat {
 impl ReportArguments {
     /// Returns the selected output format.
     pub fn format(&self) -> ReportFormat {
-        if self.json { ReportFormat::Json } else { self.format }
+        if self.json {
+            ReportFormat::Json
+        } else {
+            self.format
+        }
     }
 }
 

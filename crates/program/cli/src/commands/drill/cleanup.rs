@@ -37,7 +37,10 @@ pub struct CleanupArguments {
 /// Waits for the runner to exit, then removes its leftovers.
 pub(crate) fn run(arguments: &CleanupArguments) -> Exit {
     drop(io::copy(&mut io::stdin().lock(), &mut io::sink()));
-    let runner = ProcessIdentity { pid: arguments.pid, started: arguments.started };
+    let runner = ProcessIdentity {
+        pid: arguments.pid,
+        started: arguments.started,
+    };
     if !runner.wait(DEATH_MAX) {
         return Exit::Refused;
     }
@@ -68,16 +71,28 @@ pub(crate) struct CleanupProcess(Child);
 impl CleanupProcess {
     /// Starts the cleanup process. Call it before entering a lab, because the cleanup process must run outside.
     pub(crate) fn start(folder: Option<&Path>) -> Result<Self, CliError> {
-        let failed = |source| CliError::System { what: "start the cleanup process", source };
+        let failed = |source| CliError::System {
+            what: "start the cleanup process",
+            source,
+        };
         let own = ProcessIdentity::own().map_err(failed)?;
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command.arg("janitor");
-        command.args(["--pid", &own.pid.to_string(), "--started", &own.started.to_string()]);
+        command.args([
+            "--pid",
+            &own.pid.to_string(),
+            "--started",
+            &own.started.to_string(),
+        ]);
         if let Some(folder) = folder {
             command.arg("--folder").arg(folder);
         }
         // A separate process group keeps Ctrl-C from reaching it.
-        command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         command.spawn().map(Self).map_err(failed)
     }
 }

@@ -16,13 +16,23 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
         output::json(&entries.iter().map(as_json).collect())?;
         return Ok(Exit::Done);
     }
-    let mut table = output::table(&["WHEN (UTC)", "SCENARIO", "ON", "RUNS", "HTTP GAP", "VERDICT", "ID"]);
+    let mut table = output::table(&[
+        "WHEN (UTC)",
+        "SCENARIO",
+        "ON",
+        "RUNS",
+        "HTTP GAP",
+        "VERDICT",
+        "ID",
+    ]);
     for entry in &entries {
         match &entry.report {
             Ok(report) => {
                 let gap = median(report, |run| run.gap_ms.http);
                 table.add_row([
-                    archive::utc(report.began_ms).replace('T', " ").replace('Z', ""),
+                    archive::utc(report.began_ms)
+                        .replace('T', " ")
+                        .replace('Z', ""),
                     report.scenario.clone(),
                     report.origin.as_str().to_owned(),
                     report.runs.len().to_string(),
@@ -85,14 +95,18 @@ pub(super) fn output_report(
     let text = match format {
         ReportFormat::Text => {
             let Some(file) = into else {
-                report.write_text(&mut anstream::stdout()).map_err(CliError::Output)?;
+                report
+                    .write_text(&mut anstream::stdout())
+                    .map_err(CliError::Output)?;
                 return Ok(Exit::Done);
             };
             let mut plain = anstream::StripStream::new(Vec::new());
             report.write_text(&mut plain).map_err(CliError::Output)?;
             return write(file, &plain.into_inner());
         }
-        ReportFormat::Json => report.to_json().map_err(|error| CliError::Output(error.into()))?,
+        ReportFormat::Json => report
+            .to_json()
+            .map_err(|error| CliError::Output(error.into()))?,
         ReportFormat::Junit => archive::junit(report),
         ReportFormat::Html => archive::page(report),
     };
@@ -103,7 +117,10 @@ pub(super) fn output_report(
 }
 
 fn write(file: &Path, text: &[u8]) -> Result<Exit, CliError> {
-    fs::write(file, text).map_err(|source| CliError::Write { path: file.to_owned(), source })?;
+    fs::write(file, text).map_err(|source| CliError::Write {
+        path: file.to_owned(),
+        source,
+    })?;
     Ok(Exit::Done)
 }
 
@@ -114,12 +131,15 @@ pub(super) fn archive(arguments: &ArchiveArguments) -> Result<Archive, CliError>
     }
     let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".local/state"));
     // The XDG specification requires ignoring a relative path.
-    let state =
-        env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute()).or_else(home);
+    let state = env::var_os("XDG_STATE_HOME")
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute())
+        .or_else(home);
     let missing = || {
-        let problem =
-            "neither HOME nor XDG_STATE_HOME gives a location for reports: name a folder with --reports DIR";
+        let problem = "neither HOME nor XDG_STATE_HOME gives a location for reports: name a folder with --reports DIR";
         CliError::Usage(problem.to_owned())
     };
-    Ok(Archive::at(state.ok_or_else(missing)?.join("twinsite/drills")))
+    Ok(Archive::at(
+        state.ok_or_else(missing)?.join("twinsite/drills"),
+    ))
 }

@@ -1,6 +1,8 @@
 //! `drill run|abort|history|report --live`: drills on the live cluster.
 
-use super::arguments::{AbortDrillArguments, LiveRunArguments, ReportArguments, ReportFormat, RunArguments};
+use super::arguments::{
+    AbortDrillArguments, LiveRunArguments, ReportArguments, ReportFormat, RunArguments,
+};
 use super::history;
 use super::live_text::{drill_json, history_text, preview_json, preview_text, progress_text};
 use super::run::ReportOutputs;
@@ -20,7 +22,10 @@ use twinsite_drill::report::DrillReport;
 use twinsite_model::{DrillId, FloatingIpName};
 
 /// `twinsite drill run --live`.
-pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> Result<Exit, CliError> {
+pub(super) async fn run(
+    arguments: &RunArguments,
+    client: &ClientArguments,
+) -> Result<Exit, CliError> {
     let chosen = scenarios::load(&arguments.scenario)?;
     let LiveRunArguments { plan, ip, on, .. } = &arguments.live;
     let mut reports = ReportOutputs::open(&arguments.outcome)?;
@@ -50,7 +55,10 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
             }
             return Err(watching_ended(
                 begun,
-                ApiError::new(twinsite_api::ErrorReason::Unavailable, "the stream ended early"),
+                ApiError::new(
+                    twinsite_api::ErrorReason::Unavailable,
+                    "the stream ended early",
+                ),
             ));
         };
         match message {
@@ -58,12 +66,17 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
                 progress.end();
                 return show_preview(&preview, json);
             }
-            Message::Preview(preview) if !json => anstream::eprintln!("{}", preview_text(&preview, false)),
+            Message::Preview(preview) if !json => {
+                anstream::eprintln!("{}", preview_text(&preview, false))
+            }
             Message::Accepted(accepted) => {
                 begun = Some(accepted.drill);
                 if !json {
                     let until = format::time(accepted.until_ms);
-                    progress.show(&format!("drill {} started; it ends by {until}", accepted.drill));
+                    progress.show(&format!(
+                        "drill {} started; it ends by {until}",
+                        accepted.drill
+                    ));
                 }
             }
             Message::Progress(seen) if !json => {
@@ -95,7 +108,9 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
 
 /// Returns the error for a lost progress stream. The drill continues, or ends at its deadline.
 fn watching_ended(begun: Option<u64>, error: ApiError) -> CliError {
-    let Some(drill) = begun else { return error.into() };
+    let Some(drill) = begun else {
+        return error.into();
+    };
     CliError::Unreachable(format!(
         "the node that runs drill {drill} stopped reporting ({error}); `twinsite drill history --live` shows the outcome"
     ))
@@ -103,8 +118,14 @@ fn watching_ended(begun: Option<u64>, error: ApiError) -> CliError {
 
 /// Returns the file name under which error messages refer to the scenario.
 fn file_name(named: &str) -> String {
-    let name = Path::new(named).file_name().map_or_else(|| named.into(), |name| name.to_string_lossy());
-    if name.ends_with(".toml") { name.into_owned() } else { format!("{name}.toml") }
+    let name = Path::new(named)
+        .file_name()
+        .map_or_else(|| named.into(), |name| name.to_string_lossy());
+    if name.ends_with(".toml") {
+        name.into_owned()
+    } else {
+        format!("{name}.toml")
+    }
 }
 
 async fn api_address(client: &Client, node: &str) -> Result<SocketAddr, CliError> {
@@ -113,7 +134,10 @@ async fn api_address(client: &Client, node: &str) -> Result<SocketAddr, CliError
     let address = known.and_then(|known| known.api_address.parse().ok());
     address.ok_or_else(|| {
         let names: Vec<_> = state.nodes.iter().map(|node| node.name.as_str()).collect();
-        CliError::Usage(format!("--on {node}: there is no such node; known nodes: {}", names.join(", ")))
+        CliError::Usage(format!(
+            "--on {node}: there is no such node; known nodes: {}",
+            names.join(", ")
+        ))
     })
 }
 
@@ -154,7 +178,10 @@ pub(super) async fn history(client: &ClientArguments) -> Result<Exit, CliError> 
 }
 
 /// `twinsite drill report --live`.
-pub(super) async fn report(arguments: &ReportArguments, client: &ClientArguments) -> Result<Exit, CliError> {
+pub(super) async fn report(
+    arguments: &ReportArguments,
+    client: &ClientArguments,
+) -> Result<Exit, CliError> {
     let id = arguments.id.as_deref().map(|id| {
         let problem = || {
             CliError::Usage(format!(
@@ -164,14 +191,17 @@ pub(super) async fn report(arguments: &ReportArguments, client: &ClientArguments
         id.parse().map(DrillId).map_err(|_| problem())
     });
     let drill = connect(client)?.drill(id.transpose()?).await?;
-    let plain =
-        arguments.output.is_none() && matches!(arguments.format(), ReportFormat::Text | ReportFormat::Json);
+    let plain = arguments.output.is_none()
+        && matches!(arguments.format(), ReportFormat::Text | ReportFormat::Json);
     if plain {
         show_report(&drill, client.json)?;
         return Ok(Exit::Done);
     }
     let report = serde_json::from_str(&drill.report_json).map_err(|error| {
-        CliError::Refused(format!("drill {} has no report that this program can read: {error}", drill.id))
+        CliError::Refused(format!(
+            "drill {} has no report that this program can read: {error}",
+            drill.id
+        ))
     })?;
     history::output_report(&report, arguments.format(), arguments.output.as_deref())
 }
@@ -189,7 +219,9 @@ fn show_report(drill: &v1::Drill, json: bool) -> Result<(), CliError> {
     match report.map(serde_json::from_value::<DrillReport>) {
         Some(Ok(report)) => {
             output::line("")?;
-            report.write_text(&mut anstream::stdout()).map_err(CliError::Output)
+            report
+                .write_text(&mut anstream::stdout())
+                .map_err(CliError::Output)
         }
         Some(Err(_)) => output::line(&drill.report_json),
         None => Ok(()),

@@ -7,7 +7,11 @@ use twinsite_api::{convert, v1};
 
 /// Formats a drill's steps, guards and predicted outage.
 pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) -> String {
-    let note = if nothing_is_done { " (a plan: nothing is done)" } else { "" };
+    let note = if nothing_is_done {
+        " (a plan: nothing is done)"
+    } else {
+        ""
+    };
     let mut lines = vec![format!(
         "drill {} on {}: run by {}, address at {} ({}){note}",
         preview.name, preview.floating_ip, preview.runner, preview.owner, preview.owner_site
@@ -18,7 +22,10 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
     }
     for guard in &preview.guards {
         let mark = if guard.holds { "holds" } else { "FAILS" };
-        lines.push(format!("  guard     {mark:<7}{}: {}", guard.name, guard.detail));
+        lines.push(format!(
+            "  guard     {mark:<7}{}: {}",
+            guard.name, guard.detail
+        ));
     }
     let lasts = humantime::format_duration(Duration::from_millis(preview.lasts_at_most_ms));
     lines.push(format!("  time      {lasts} at most"));
@@ -29,11 +36,20 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
         ));
     }
     if let (Some(rooms), Some(tunnels)) = (preview.rooms, preview.tunnels) {
-        let effect = if preview.keeps_connections { "stay open" } else { "reconnect at each move" };
-        lines.push(format!("  people    {tunnels} connections in {rooms} rooms would {effect}"));
+        let effect = if preview.keeps_connections {
+            "stay open"
+        } else {
+            "reconnect at each move"
+        };
+        lines.push(format!(
+            "  people    {tunnels} connections in {rooms} rooms would {effect}"
+        ));
     }
     if !preview.not_measured.is_empty() {
-        lines.push(format!("  not measured on a live cluster: {}", preview.not_measured.join(", ")));
+        lines.push(format!(
+            "  not measured on a live cluster: {}",
+            preview.not_measured.join(", ")
+        ));
     }
     lines.join("\n")
 }
@@ -69,8 +85,11 @@ pub(crate) fn progress_text(progress: &v1::DrillProgress) -> String {
         v1::DrillPhase::Settling => "settling: ",
         v1::DrillPhase::WayBack => "way back: ",
     };
-    let aborting =
-        if progress.aborting.is_empty() { String::new() } else { format!("; {}", progress.aborting) };
+    let aborting = if progress.aborting.is_empty() {
+        String::new()
+    } else {
+        format!("; {}", progress.aborting)
+    };
     format!(
         "{phase}{}; gap {} ms, {} probes succeeded, {} failed{aborting}",
         progress.what, progress.gap_ms, progress.probes_ok, progress.probes_failed

@@ -23,8 +23,13 @@ impl ProgressDisplay {
     /// Starts the display. Needs a tokio runtime.
     pub(super) fn new(progress: ProgressLine, scenario: &str) -> Self {
         let now: Arc<Mutex<Option<DrillProgress>>> = Arc::default();
-        let mut watching =
-            Self { progress, scenario: scenario.to_owned(), began: Instant::now(), now, ticking: None };
+        let mut watching = Self {
+            progress,
+            scenario: scenario.to_owned(),
+            began: Instant::now(),
+            now,
+            ticking: None,
+        };
         if watching.progress.is_on_terminal() {
             watching.ticking = Some(watching.tick());
         }
@@ -32,7 +37,11 @@ impl ProgressDisplay {
     }
 
     fn tick(&self) -> AbortHandle {
-        let (progress, scenario, now) = (self.progress.clone(), self.scenario.clone(), Arc::clone(&self.now));
+        let (progress, scenario, now) = (
+            self.progress.clone(),
+            self.scenario.clone(),
+            Arc::clone(&self.now),
+        );
         let ticking = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(EVERY).await;
@@ -51,7 +60,10 @@ impl ProgressDisplay {
         if self.progress.is_on_terminal() {
             self.progress.show(&with_clients(&self.scenario, &at));
         } else {
-            self.progress.show(&format!("{:>6.1} s  {line}", self.began.elapsed().as_secs_f64()));
+            self.progress.show(&format!(
+                "{:>6.1} s  {line}",
+                self.began.elapsed().as_secs_f64()
+            ));
         }
         *self.now.lock() = Some(at);
     }
@@ -71,7 +83,9 @@ fn line(scenario: &str, at: &DrillProgress) -> String {
 
 fn with_clients(scenario: &str, at: &DrillProgress) -> String {
     let line = line(scenario, at);
-    let Some(clients) = &at.clients else { return line };
+    let Some(clients) = &at.clients else {
+        return line;
+    };
     let seen = clients.totals();
     format!("{line}; {} responses, {} failed", seen.answers, seen.failed)
 }
@@ -83,12 +97,23 @@ mod tests {
 
     #[test]
     fn client_counters_appear_once_clients_exist() {
-        let at = DrillProgress { run: 2, runs: 3, now: "clients begin".to_owned(), clients: None };
-        assert_eq!(with_clients("switchover", &at), "switchover run 2/3: clients begin");
+        let at = DrillProgress {
+            run: 2,
+            runs: 3,
+            now: "clients begin".to_owned(),
+            clients: None,
+        };
+        assert_eq!(
+            with_clients("switchover", &at),
+            "switchover run 2/3: clients begin"
+        );
         let clients = Arc::new(Recorder::default());
         clients.request_ok(false);
         clients.connect(Ok(()));
-        let at = DrillProgress { clients: Some(clients), ..at };
+        let at = DrillProgress {
+            clients: Some(clients),
+            ..at
+        };
         assert_eq!(
             with_clients("switchover", &at),
             "switchover run 2/3: clients begin; 2 responses, 0 failed"

@@ -29,19 +29,41 @@ pub(super) fn run(arguments: &RandomArguments) -> Result<Exit, CliError> {
         own_redis: store == StoreChoice::OwnRedis,
     };
     let drawn = random::scenario(&options).map_err(|errors| {
-        CliError::Usage(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+        CliError::Usage(
+            errors
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join("; "),
+        )
     })?;
     if arguments.print {
         return output::line(drawn.text.trim_end()).map(|()| Exit::Done);
     }
-    anstream::eprintln!("seed {seed}: {} faults in about {} min", drawn.faults, options.minutes);
+    anstream::eprintln!(
+        "seed {seed}: {} faults in about {} min",
+        drawn.faults,
+        options.minutes
+    );
     let text = drawn.text;
-    let chosen = LoadedScenario { scenario: drawn.scenario, text };
-    let plan = DrillRunPlan { chosen, runs: 1, ground: options.ground, store, launcher };
+    let chosen = LoadedScenario {
+        scenario: drawn.scenario,
+        text,
+    };
+    let plan = DrillRunPlan {
+        chosen,
+        runs: 1,
+        ground: options.ground,
+        store,
+        launcher,
+    };
     run_plan(plan, cluster, &arguments.outcome)
 }
 
 fn new_seed() -> Result<u64, CliError> {
-    let failed = |error: getrandom::Error| CliError::System { what: "generate a seed", source: error.into() };
+    let failed = |error: getrandom::Error| CliError::System {
+        what: "generate a seed",
+        source: error.into(),
+    };
     getrandom::u64().map(|seed| seed % SEED_MAX).map_err(failed)
 }

@@ -51,10 +51,23 @@ pub(super) struct DrillRunPlan {
 pub(super) fn run(arguments: &RunArguments) -> Result<Exit, CliError> {
     let chosen = scenarios::load(&arguments.scenario)?;
     let launcher = Launcher::new(std::env::current_exe().map_err(CliError::Output)?);
-    let ClusterArguments { redis, embedded, .. } = &arguments.cluster;
+    let ClusterArguments {
+        redis, embedded, ..
+    } = &arguments.cluster;
     let ground = choose_network_mode(&arguments.cluster, Some(&chosen.scenario))?;
-    let store = local_cluster::store(redis.as_deref(), *embedded, Some(&chosen.scenario), &launcher)?;
-    let plan = DrillRunPlan { chosen, runs: arguments.runs, ground, store, launcher };
+    let store = local_cluster::store(
+        redis.as_deref(),
+        *embedded,
+        Some(&chosen.scenario),
+        &launcher,
+    )?;
+    let plan = DrillRunPlan {
+        chosen,
+        runs: arguments.runs,
+        ground,
+        store,
+        launcher,
+    };
     run_plan(plan, &arguments.cluster, &arguments.outcome)
 }
 
@@ -115,7 +128,9 @@ pub(super) fn run_plan(
             Ok(lab) => Some(lab),
             // The lab was neither requested nor required.
             Err(error) if !cluster.lab && !needs_lab(scenario) => {
-                anstream::eprintln!("on loopback addresses, because the lab cannot be created: {error}");
+                anstream::eprintln!(
+                    "on loopback addresses, because the lab cannot be created: {error}"
+                );
                 None
             }
             Err(error) => return Err(error),
@@ -130,7 +145,13 @@ pub(super) fn run_plan(
         lab: lab.clone(),
     };
     let runtime = runtime()?;
-    let ended = runtime.block_on(run_until_aborted(&plan.chosen, plan.runs, options, &claim, &mut reports));
+    let ended = runtime.block_on(run_until_aborted(
+        &plan.chosen,
+        plan.runs,
+        options,
+        &claim,
+        &mut reports,
+    ));
     runtime.shutdown_timeout(Duration::from_millis(200));
     // Dropping the last reference removes the lab.
     drop(lab);
@@ -138,7 +159,9 @@ pub(super) fn run_plan(
     drop(janitor);
     drop(claim);
     let Some(report) = ended? else {
-        return Err(CliError::Refused("aborted before the first result, so there is no report".to_owned()));
+        return Err(CliError::Refused(
+            "aborted before the first result, so there is no report".to_owned(),
+        ));
     };
     print(&report, outcome.json)?;
     reports.print_location();
@@ -151,8 +174,15 @@ fn temporary_folder() -> Result<tempfile::TempDir, CliError> {
     let mut named = tempfile::Builder::new();
     named.prefix("twinsite-");
     let in_memory = std::env::var_os("TMPDIR").is_none() && has_room(Path::new(MEMORY));
-    let made = if in_memory { named.tempdir_in(MEMORY) } else { named.tempdir() };
-    made.map_err(|source| CliError::System { what: "create a folder for the cluster", source })
+    let made = if in_memory {
+        named.tempdir_in(MEMORY)
+    } else {
+        named.tempdir()
+    };
+    made.map_err(|source| CliError::System {
+        what: "create a folder for the cluster",
+        source,
+    })
 }
 
 fn has_room(folder: &Path) -> bool {
@@ -174,7 +204,12 @@ impl ReportOutputs {
         let archive = archive(&outcome.archive)?;
         let junit = outcome.junit.as_deref().map(create).transpose()?;
         let html = outcome.html.as_deref().map(create).transpose()?;
-        Ok(Self { archive, junit, html, kept: None })
+        Ok(Self {
+            archive,
+            junit,
+            html,
+            kept: None,
+        })
     }
 
     /// Saves a report in the archive and writes it to the output files.
@@ -246,14 +281,27 @@ async fn perform(
     abort: &CancellationToken,
     reports: &mut ReportOutputs,
 ) -> Result<Option<DrillReport>, CliError> {
-    let Some(started) = abort.run_until_cancelled(LocalCluster::start(options, progress)).await else {
+    let Some(started) = abort
+        .run_until_cancelled(LocalCluster::start(options, progress))
+        .await
+    else {
         return Ok(None);
     };
     let mut local = started?;
     let watching = ProgressDisplay::new(progress.clone(), scenario.name());
-    let options = engine::DrillOptions { runs, abort: abort.clone() };
+    let options = engine::DrillOptions {
+        runs,
+        abort: abort.clone(),
+    };
     let mut on_progress = |at: engine::DrillProgress| watching.update(at);
-    let report = engine::run(scenario, &mut local.cluster, &local.api, &options, &mut on_progress).await;
+    let report = engine::run(
+        scenario,
+        &mut local.cluster,
+        &local.api,
+        &options,
+        &mut on_progress,
+    )
+    .await;
     drop(watching);
     // Save the report before stopping the cluster, so that it survives a failure during shutdown.
     let kept = report.map_err(CliError::from).and_then(|report| {
@@ -267,9 +315,15 @@ async fn perform(
 
 fn print(report: &DrillReport, json: bool) -> Result<(), CliError> {
     if json {
-        output::line(&report.to_json().map_err(|error| CliError::Output(error.into()))?)?;
+        output::line(
+            &report
+                .to_json()
+                .map_err(|error| CliError::Output(error.into()))?,
+        )?;
     } else {
-        report.write_text(&mut anstream::stdout()).map_err(CliError::Output)?;
+        report
+            .write_text(&mut anstream::stdout())
+            .map_err(CliError::Output)?;
     }
     Ok(())
 }
@@ -281,15 +335,31 @@ struct ReportFile {
 }
 
 fn create(path: &Path) -> Result<ReportFile, CliError> {
-    let opened = File::options().create(true).truncate(false).write(true).open(path);
-    let file = opened.map_err(|source| CliError::Write { path: path.to_owned(), source })?;
-    Ok(ReportFile { path: path.to_owned(), file })
+    let opened = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(path);
+    let file = opened.map_err(|source| CliError::Write {
+        path: path.to_owned(),
+        source,
+    })?;
+    Ok(ReportFile {
+        path: path.to_owned(),
+        file,
+    })
 }
 
 impl ReportFile {
     fn write(&mut self, text: &str) -> Result<(), CliError> {
-        let written = self.file.set_len(0).and_then(|()| self.file.write_all(text.as_bytes()));
-        written.map_err(|source| CliError::Write { path: self.path.clone(), source })
+        let written = self
+            .file
+            .set_len(0)
+            .and_then(|()| self.file.write_all(text.as_bytes()));
+        written.map_err(|source| CliError::Write {
+            path: self.path.clone(),
+            source,
+        })
     }
 }
 
@@ -304,7 +374,10 @@ pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
     };
     archive.ask_to_abort(&running)?;
     let progress = ProgressLine::new();
-    progress.show(&format!("`{}` is returning to the initial state", running.scenario));
+    progress.show(&format!(
+        "`{}` is returning to the initial state",
+        running.scenario
+    ));
     let deadline = Instant::now() + WAY_BACK_MAX;
     while archive.running().as_ref() == Some(&running) {
         if Instant::now() > deadline {
@@ -318,6 +391,9 @@ pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
         std::thread::sleep(LOOK_EVERY);
     }
     progress.end();
-    output::line(&format!("`{}` has ended; `twinsite drill report` shows the results", running.scenario))?;
+    output::line(&format!(
+        "`{}` has ended; `twinsite drill report` shows the results",
+        running.scenario
+    ))?;
     Ok(Exit::Done)
 }

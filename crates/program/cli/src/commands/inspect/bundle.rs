@@ -62,11 +62,26 @@ const OF_SYSTEM: [(&str, &[&str]); 10] = [
     ("system/kernel.txt", &["uname", "-a"]),
     ("system/clock.txt", &["timedatectl"]),
     ("system/addresses.txt", &["ip", "address"]),
-    ("system/routes.txt", &["ip", "route", "show", "table", "all"]),
+    (
+        "system/routes.txt",
+        &["ip", "route", "show", "table", "all"],
+    ),
     ("system/neighbours.txt", &["ip", "neighbour"]),
-    ("system/sockets.txt", &["ss", "--tcp", "--listening", "--numeric", "--processes"]),
+    (
+        "system/sockets.txt",
+        &["ss", "--tcp", "--listening", "--numeric", "--processes"],
+    ),
     ("system/rules.txt", &["nft", "list", "ruleset"]),
-    ("system/services.txt", &["systemctl", "status", "--no-pager", "twinsite-node", "twinsite-guardian"]),
+    (
+        "system/services.txt",
+        &[
+            "systemctl",
+            "status",
+            "--no-pager",
+            "twinsite-node",
+            "twinsite-guardian",
+        ],
+    ),
     (
         "log/node.txt",
         &[
@@ -103,18 +118,31 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
         // Continue, because an unreadable configuration may be the problem under investigation.
         Err(_) => ("twinsite".to_owned(), None, None),
     };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
     let path = arguments.out.join(format!("{name}-{now}.tar.gz"));
-    let failed = |source| CliError::Write { path: path.clone(), source };
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
+    let failed = |source| CliError::Write {
+        path: path.clone(),
+        source,
+    };
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path)
+        .map_err(failed)?;
     let mut bundle = Bundle {
         folder: format!("{name}-{now}"),
         archive: tar::Builder::new(GzEncoder::new(file, Compression::default())),
         secrets: Secrets::default(),
     };
 
-    let this =
-        std::env::current_exe().map_err(|source| CliError::System { what: "find this program", source })?;
+    let this = std::env::current_exe().map_err(|source| CliError::System {
+        what: "find this program",
+        source,
+    })?;
     let this = this.display().to_string();
     // These parts come first, because they tell the secrets that the others must not show.
     for (name, text) in configurations(&this, &arguments.config, &mut bundle.secrets).await {
@@ -122,25 +150,38 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     }
     let config = arguments.config.display().to_string();
     let check: [&str; 4] = [&this, "check", "--config", &config];
-    bundle.add("check.txt", &command_output(&check).await).map_err(failed)?;
+    bundle
+        .add("check.txt", &command_output(&check).await)
+        .map_err(failed)?;
     for (name, words) in ASKED {
         let words: Vec<_> = [this.as_str()].iter().chain(words).copied().collect();
-        bundle.add(name, &command_output(&words).await).map_err(failed)?;
+        bundle
+            .add(name, &command_output(&words).await)
+            .map_err(failed)?;
     }
     if let Some(data) = &data {
-        bundle.add("tasks.txt", &tasks::text(data, PART_TIMEOUT).await).map_err(failed)?;
+        bundle
+            .add("tasks.txt", &tasks::text(data, PART_TIMEOUT).await)
+            .map_err(failed)?;
     }
     for (name, words) in OF_SYSTEM {
-        bundle.add(name, &command_output(words).await).map_err(failed)?;
+        bundle
+            .add(name, &command_output(words).await)
+            .map_err(failed)?;
     }
     if let Some(metrics) = metrics {
         let page = tokio::task::spawn_blocking(move || fetch_metrics(metrics)).await;
-        let page = page.map_err(io::Error::other).flatten().unwrap_or_else(|error| format!("{error}\n"));
+        let page = page
+            .map_err(io::Error::other)
+            .flatten()
+            .unwrap_or_else(|error| format!("{error}\n"));
         bundle.add("metrics.txt", &page).map_err(failed)?;
     }
     for (name, path) in data.iter().flat_map(|data| newest(&data.join("reports"))) {
         let text = fs::read_to_string(&path).unwrap_or_default();
-        bundle.add(&format!("reports/{name}"), &text).map_err(failed)?;
+        bundle
+            .add(&format!("reports/{name}"), &text)
+            .map_err(failed)?;
     }
     bundle.finish().map_err(failed)?;
     output::line(&format!(
@@ -151,21 +192,34 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
 }
 
 /// Returns the host's files and the cluster's specifications without their secrets, each with its name in the bundle.
-async fn configurations(this: &str, config: &Path, secrets: &mut Secrets) -> [(&'static str, String); 4] {
+async fn configurations(
+    this: &str,
+    config: &Path,
+    secrets: &mut Secrets,
+) -> [(&'static str, String); 4] {
     let cluster = schemas::cluster();
     let mut file = |path: &Path, schema| match config::read_cluster_text(path) {
         Ok(text) => secrets.mask_toml(&text, schema),
         Err(error) => format!("{error}\n"),
     };
     let own_schema = schemas::node();
-    let (own, first) = (file(config, &own_schema), file(&config.with_file_name("cluster.toml"), &cluster));
+    let (own, first) = (
+        file(config, &own_schema),
+        file(&config.with_file_name("cluster.toml"), &cluster),
+    );
     let (agreed, agreed_errors) = output_and_errors(&[this, "spec", "show"]).await;
     let (history, history_errors) = output_and_errors(&[this, "spec", "history", "--json"]).await;
     [
         ("configuration/node.toml", own),
         ("configuration/cluster.toml", first),
-        ("spec.toml", secrets.mask_toml(&agreed, &cluster) + &agreed_errors),
-        ("spec-history.json", secrets.mask_history(&history, &cluster) + &history_errors),
+        (
+            "spec.toml",
+            secrets.mask_toml(&agreed, &cluster) + &agreed_errors,
+        ),
+        (
+            "spec-history.json",
+            secrets.mask_history(&history, &cluster) + &history_errors,
+        ),
     ]
 }
 
@@ -183,9 +237,12 @@ impl Bundle {
         let mut header = tar::Header::new_gnu();
         header.set_size(end.len() as u64);
         header.set_mode(0o600);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         header.set_mtime(now.as_secs());
-        self.archive.append_data(&mut header, format!("{}/{name}", self.folder), end)
+        self.archive
+            .append_data(&mut header, format!("{}/{name}", self.folder), end)
     }
 
     fn finish(self) -> io::Result<()> {
@@ -200,11 +257,22 @@ async fn command_output(words: &[&str]) -> String {
 }
 
 async fn output_and_errors(words: &[&str]) -> (String, String) {
-    let Some((program, arguments)) = words.split_first() else { return Default::default() };
+    let Some((program, arguments)) = words.split_first() else {
+        return Default::default();
+    };
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     match timeout(PART_TIMEOUT, command.output()).await {
-        Err(_) => (String::new(), format!("`{}` did not end within {PART_TIMEOUT:?}\n", words.join(" "))),
+        Err(_) => (
+            String::new(),
+            format!(
+                "`{}` did not end within {PART_TIMEOUT:?}\n",
+                words.join(" ")
+            ),
+        ),
         Ok(Err(error)) => (String::new(), format!("`{}`: {error}\n", words.join(" "))),
         Ok(Ok(output)) => {
             let mut errors = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -222,23 +290,51 @@ fn fetch_metrics(metrics: SocketAddr) -> io::Result<String> {
     stream.set_read_timeout(Some(PART_TIMEOUT))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
     let mut page = String::new();
-    stream.take(PART_BYTES_MAX as u64).read_to_string(&mut page)?;
+    stream
+        .take(PART_BYTES_MAX as u64)
+        .read_to_string(&mut page)?;
     Ok(page)
 }
 
 /// Returns the newest JSON reports with their names in the bundle, or none if the folder is missing. The name
 /// includes the report's folder, because every file is called `report.json`.
 fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let mut reports: Vec<_> = entries
-        .map(|path| if path.is_dir() { path.join("report.json") } else { path })
-        .filter(|path| path.extension().is_some_and(|extension| extension == "json") && path.is_file())
+        .map(|path| {
+            if path.is_dir() {
+                path.join("report.json")
+            } else {
+                path
+            }
+        })
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "json")
+                && path.is_file()
+        })
         .collect();
-    let age = |path: &PathBuf| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    let age = |path: &PathBuf| {
+        fs::metadata(path)
+            .and_then(|metadata| metadata.modified())
+            .ok()
+    };
     reports.sort_by_key(|path| std::cmp::Reverse(age(path)));
     reports.truncate(REPORTS_MAX);
-    let name = |path: &Path| path.strip_prefix(folder).unwrap_or(path).display().to_string();
-    reports.into_iter().map(|path| (name(&path), path)).collect()
+    let name = |path: &Path| {
+        path.strip_prefix(folder)
+            .unwrap_or(path)
+            .display()
+            .to_string()
+    };
+    reports
+        .into_iter()
+        .map(|path| (name(&path), path))
+        .collect()
 }
 
 #[cfg(test)]
@@ -252,14 +348,27 @@ mod tests {
             fs::create_dir(folder.path().join(report)).unwrap();
             fs::write(folder.path().join(report).join("report.json"), report).unwrap();
         }
-        let mut names: Vec<_> = newest(folder.path()).into_iter().map(|(name, _)| name).collect();
+        let mut names: Vec<_> = newest(folder.path())
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
         names.sort();
-        assert_eq!(names, ["20261221-101500-failover/report.json", "20261222-080000-drill/report.json"]);
+        assert_eq!(
+            names,
+            [
+                "20261221-101500-failover/report.json",
+                "20261222-080000-drill/report.json"
+            ]
+        );
     }
 
     #[tokio::test]
     async fn a_failed_command_is_recorded() {
-        assert!(command_output(&["/no/such/program"]).await.contains("/no/such/program"));
+        assert!(
+            command_output(&["/no/such/program"])
+                .await
+                .contains("/no/such/program")
+        );
         assert!(command_output(&["false"]).await.contains("failed with"));
     }
 }

@@ -39,7 +39,9 @@ pub(crate) fn run(arguments: &ConsoleArguments) -> Result<Exit, CliError> {
     // The port and the browser must stay outside the network namespace of a lab.
     let server = bind(arguments.port.unwrap_or(0))?;
     let url = server.url();
-    let has_display = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
+    let has_display = ["DISPLAY", "WAYLAND_DISPLAY"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some());
     let _redirect = (has_display && !arguments.no_open).then(|| {
         open_browser(&url).inspect_err(|error| {
             anstream::eprintln!("cannot start xdg-open ({error}); open the address yourself");
@@ -49,7 +51,10 @@ pub(crate) fn run(arguments: &ConsoleArguments) -> Result<Exit, CliError> {
     if arguments.client.json {
         output::json(&json!({ "url": url }))?;
     } else {
-        output::line(&format!("The console of {} is at {url}\nCtrl-C ends it.", file.cluster))?;
+        output::line(&format!(
+            "The console of {} is at {url}\nCtrl-C ends it.",
+            file.cluster
+        ))?;
     }
     runtime()?.block_on(async {
         tokio::select! {
@@ -70,24 +75,35 @@ pub(crate) fn bind(port: u16) -> Result<ConsoleServer, CliError> {
 
 /// Serves the console. Returns only on failure.
 pub(crate) async fn serve(server: ConsoleServer, file: &ClientFile) -> CliError {
-    let (client, user) = match client_file::client(file).and_then(|client| Ok((client, file.principal()?))) {
-        Ok(both) => both,
-        Err(error) => return error,
-    };
+    let (client, user) =
+        match client_file::client(file).and_then(|client| Ok((client, file.principal()?))) {
+            Ok(both) => both,
+            Err(error) => return error,
+        };
     let Err(source) = server.serve(client, user).await;
-    CliError::System { what: "serve the console", source }
+    CliError::System {
+        what: "serve the console",
+        source,
+    }
 }
 
 /// Starts the browser on a private file that redirects to the page, because other users can read command lines.
 fn open_browser(url: &str) -> io::Result<NamedTempFile> {
-    let mut file = tempfile::Builder::new().prefix("twinsite-console-").suffix(".html").tempfile()?;
+    let mut file = tempfile::Builder::new()
+        .prefix("twinsite-console-")
+        .suffix(".html")
+        .tempfile()?;
     writeln!(
         file,
         r#"<!doctype html><meta http-equiv="refresh" content="0;url={url}"><a href="{url}">twinsite</a>"#
     )?;
     let mut opener = Command::new("xdg-open");
-    let mut opener =
-        opener.arg(file.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut opener = opener
+        .arg(file.path())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
     std::thread::spawn(move || opener.wait());
     Ok(file)
 }

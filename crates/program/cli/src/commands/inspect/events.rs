@@ -17,7 +17,12 @@ use twinsite_model::{Event, Revision, WallTime};
 
 /// Formats a change as one line.
 pub(crate) fn line(names: &NodeNames, item: &DrillEvent) -> String {
-    format!("{}  r{:<6} {}", item.at, item.revision, describe_event(names, &item.event))
+    format!(
+        "{}  r{:<6} {}",
+        item.at,
+        item.revision,
+        describe_event(names, &item.event)
+    )
 }
 
 /// `twinsite watch`.
@@ -30,7 +35,8 @@ pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
     let mut messages = client.watch(arguments.since.map(Revision)).await?;
     let mut had_quorum = true;
     while let Some(message) = messages.recv().await {
-        let is_first_warning = std::mem::replace(&mut had_quorum, message != WatchMessage::NoQuorum);
+        let is_first_warning =
+            std::mem::replace(&mut had_quorum, message != WatchMessage::NoQuorum);
         if let WatchMessage::Change { events, .. } = &message {
             names.follow(&client, events).await;
         }
@@ -47,11 +53,24 @@ pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
                     ))?;
                 }
             }
-            WatchMessage::Change { revision, at, events } if arguments.client.json => {
-                let events: Vec<_> = events.iter().map(|event| event_json(&names, event)).collect();
-                output::json(&json!({ "revision": revision.0, "at": at.to_string(), "events": events }))?;
+            WatchMessage::Change {
+                revision,
+                at,
+                events,
+            } if arguments.client.json => {
+                let events: Vec<_> = events
+                    .iter()
+                    .map(|event| event_json(&names, event))
+                    .collect();
+                output::json(
+                    &json!({ "revision": revision.0, "at": at.to_string(), "events": events }),
+                )?;
             }
-            WatchMessage::Change { revision, at, events } => print(&names, revision, at, events)?,
+            WatchMessage::Change {
+                revision,
+                at,
+                events,
+            } => print(&names, revision, at, events)?,
             WatchMessage::Bookmark(revision) if arguments.client.json => {
                 output::json(&json!({ "bookmark": { "revision": revision.0 } }))?;
             }
@@ -63,26 +82,45 @@ pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
             WatchMessage::Bookmark(_) | WatchMessage::NoQuorum => {}
         }
     }
-    Err(CliError::Unreachable("the watch ended: this certificate is no longer authorised".to_owned()))
+    Err(CliError::Unreachable(
+        "the watch ended: this certificate is no longer authorised".to_owned(),
+    ))
 }
 
-fn print(names: &NodeNames, revision: Revision, at: WallTime, events: Vec<Event>) -> Result<(), CliError> {
+fn print(
+    names: &NodeNames,
+    revision: Revision,
+    at: WallTime,
+    events: Vec<Event>,
+) -> Result<(), CliError> {
     for event in events {
-        output::escaped(&line(names, &DrillEvent { revision, at, event }))?;
+        output::escaped(&line(
+            names,
+            &DrillEvent {
+                revision,
+                at,
+                event,
+            },
+        ))?;
     }
     Ok(())
 }
 
 fn event_json(names: &NodeNames, event: &Event) -> Value {
     let kind = format!("{event:?}");
-    let kind = kind.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
+    let kind = kind
+        .split([' ', '(', '{'])
+        .next()
+        .unwrap_or_default()
+        .to_owned();
     let mut value = json!({ "type": kind, "text": describe_event(names, event) });
     if let Some((kind, fields)) = event_fields(&event_to_pb(names, event)) {
         (value["kind"], value["fields"]) = (json!(kind), fields);
     }
     if let Event::OwnerChanged { ip, owner } = event {
         value["floating_ip"] = json!(ip.as_str());
-        value["owner"] = json!({ "node": names.name(owner.node), "token": owner.token.to_string() });
+        value["owner"] =
+            json!({ "node": names.name(owner.node), "token": owner.token.to_string() });
     }
     value
 }
@@ -90,19 +128,33 @@ fn event_json(names: &NodeNames, event: &Event) -> Value {
 /// `twinsite events`.
 pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let (v1::ListOperationsResponse { operations, outages, .. }, exit) =
-        read(&client, async |client| client.history().await).await?;
+    let (
+        v1::ListOperationsResponse {
+            operations,
+            outages,
+            ..
+        },
+        exit,
+    ) = read(&client, async |client| client.history().await).await?;
     if arguments.client.json {
-        output::json(&Value::Array(operations.iter().map(operation_json).collect()))?;
+        output::json(&Value::Array(
+            operations.iter().map(operation_json).collect(),
+        ))?;
         return Ok(exit);
     }
     if operations.is_empty() {
         output::line("no moves yet")?;
     }
-    let began = |operation: &v1::Operation| operation.steps.first().map_or(0, |step| step.started_ms);
-    let moves = operations.iter().map(|operation| (began(operation), operation_text(operation)));
-    let mut entries: Vec<_> =
-        outages.iter().map(|outage| (outage.began_ms, outage_text(outage))).chain(moves).collect();
+    let began =
+        |operation: &v1::Operation| operation.steps.first().map_or(0, |step| step.started_ms);
+    let moves = operations
+        .iter()
+        .map(|operation| (began(operation), operation_text(operation)));
+    let mut entries: Vec<_> = outages
+        .iter()
+        .map(|outage| (outage.began_ms, outage_text(outage)))
+        .chain(moves)
+        .collect();
     entries.sort_by_key(|(at, _)| *at);
     for (_, text) in entries {
         output::escaped(&text)?;
@@ -114,7 +166,10 @@ fn outage_text(outage: &v1::Outage) -> String {
     let length = if outage.ended_ms == 0 {
         "and still is".to_owned()
     } else {
-        format!("for {}", outage_length(outage.length_ms(0), outage.at_least))
+        format!(
+            "for {}",
+            outage_length(outage.length_ms(0), outage.at_least)
+        )
     };
     format!(
         "{}  {} was DOWN {length}: {}",
@@ -137,8 +192,15 @@ pub(crate) fn outage_json(outage: &v1::Outage) -> Value {
 
 /// Formats a move with its reason and the duration of each step.
 pub(crate) fn operation_text(operation: &v1::Operation) -> String {
-    let from = operation.from.as_ref().map_or("nobody", |owner| owner.node_name.as_str());
-    let by = if operation.by.is_empty() { String::new() } else { format!(" by {}", operation.by) };
+    let from = operation
+        .from
+        .as_ref()
+        .map_or("nobody", |owner| owner.node_name.as_str());
+    let by = if operation.by.is_empty() {
+        String::new()
+    } else {
+        format!(" by {}", operation.by)
+    };
     let mut text = format!(
         "{}  {} {} of {}: {from} -> {} ({}{by}), {}",
         format::time(operation.steps.first().map_or(0, |step| step.started_ms)),
@@ -152,11 +214,17 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
     if operation.outage_ms == Some(0) {
         text.push_str("\n    outage   none");
     } else if let Some(outage) = operation.outage_ms {
-        let bound = if operation.outage_at_least { "at least " } else { "" };
+        let bound = if operation.outage_at_least {
+            "at least "
+        } else {
+            ""
+        };
         text.push_str(&format!("\n    outage   {bound}{outage} ms"));
         if operation.detection_ms > 0 {
             let detection = operation.detection_ms.min(outage);
-            text.push_str(&format!(", of which {detection} ms until the fault was certain"));
+            text.push_str(&format!(
+                ", of which {detection} ms until the fault was certain"
+            ));
         }
     }
     for line in &operation.evidence {
@@ -164,7 +232,11 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
     }
     for step in &operation.steps {
         // An older node leaves the last step open.
-        let finished = if step.finished_ms > 0 { step.finished_ms } else { operation.ended_ms };
+        let finished = if step.finished_ms > 0 {
+            step.finished_ms
+        } else {
+            operation.ended_ms
+        };
         let took = finished.checked_sub(step.started_ms);
         let took = took.map_or_else(|| "...".to_owned(), |took| format!("{took} ms"));
         let result = format::result(step.result());

@@ -16,7 +16,11 @@ pub(crate) async fn run(arguments: &ExplainArguments) -> Result<Exit, CliError> 
         let state = client.state().await?.state.unwrap_or_default();
         let ips: Vec<_> = match &arguments.ip {
             Some(ip) => vec![ip.to_string()],
-            None => state.floating_ips.iter().map(|ip| ip.name.clone()).collect(),
+            None => state
+                .floating_ips
+                .iter()
+                .map(|ip| ip.name.clone())
+                .collect(),
         };
         let mut all = Vec::new();
         for ip in ips {
@@ -43,7 +47,11 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
     let mut say = |head: &str, line: String| {
         let _ = writeln!(text, "  {head:<12}{line}"); // writing to a string cannot fail
     };
-    match explained.owner.as_ref().and_then(|owner| Some((owner, owner.owner.as_ref()?))) {
+    match explained
+        .owner
+        .as_ref()
+        .and_then(|owner| Some((owner, owner.owner.as_ref()?)))
+    {
         None => say("owner", "nobody".to_owned()),
         Some((why, owner)) => {
             say(
@@ -64,7 +72,14 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
                 None => "not renewed in this leader's term yet".to_owned(),
             };
             if explained.by_leader {
-                say("lease", if why.heard { lease } else { format!("{lease}; the owner DOES NOT REPORT") });
+                say(
+                    "lease",
+                    if why.heard {
+                        lease
+                    } else {
+                        format!("{lease}; the owner DOES NOT REPORT")
+                    },
+                );
             }
         }
     }
@@ -73,7 +88,10 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
         let waiting = &moving.waiting_for;
         say(
             "moving",
-            format!("{kind} {} to {}: {step}, waiting for {waiting}", moving.operation, moving.target_name),
+            format!(
+                "{kind} {} to {}: {step}, waiting for {waiting}",
+                moving.operation, moving.target_name
+            ),
         );
     }
     for quiet in &explained.quiet {
@@ -87,18 +105,28 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
             Some(true) => {
                 say(
                     "on failure",
-                    format!("{} would take over: {}", forecast.target_name, forecast.outages()),
+                    format!(
+                        "{} would take over: {}",
+                        forecast.target_name,
+                        forecast.outages()
+                    ),
                 );
             }
             Some(false) => {
-                say("on failure", format!("NO NODE would take over: {}", forecast.why_not.join("; ")));
+                say(
+                    "on failure",
+                    format!("NO NODE would take over: {}", forecast.why_not.join("; ")),
+                );
             }
             None => {}
         }
     }
     for candidate in &explained.candidates {
         match candidate.rank {
-            Some(rank) => say("candidate", format!("{}. {}", rank + 1, candidate.node_name)),
+            Some(rank) => say(
+                "candidate",
+                format!("{}. {}", rank + 1, candidate.node_name),
+            ),
             None => say("not", candidate.unfit.clone()),
         }
     }
@@ -107,7 +135,13 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
         .iter()
         .filter(|it| explained.tolerated_failures.is_some() && !it.grade.is_empty())
     {
-        let v1::Candidate { node_name, grade, grade_cause, grade_age_ms, .. } = candidate;
+        let v1::Candidate {
+            node_name,
+            grade,
+            grade_cause,
+            grade_age_ms,
+            ..
+        } = candidate;
         let cause = if grade_cause.is_empty() {
             String::new()
         } else {
@@ -116,8 +150,15 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
         say("grade", format!("{node_name}: {grade}{cause}"));
     }
     if let Some(tolerated) = explained.tolerated_failures {
-        let failures = if tolerated == 1 { "failure" } else { "failures" };
-        say("tolerates", format!("{tolerated} more voter {failures} while keeping a quorum"));
+        let failures = if tolerated == 1 {
+            "failure"
+        } else {
+            "failures"
+        };
+        say(
+            "tolerates",
+            format!("{tolerated} more voter {failures} while keeping a quorum"),
+        );
     }
     text
 }
@@ -126,18 +167,39 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
 pub(crate) fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut text = "announced for media\n".to_owned();
     for upstream in upstreams.iter().filter(|upstream| !upstream.tcp) {
-        let v1::UpstreamState { name, site, announced_ip, announced_since_ms, expected_ip, .. } = upstream;
+        let v1::UpstreamState {
+            name,
+            site,
+            announced_ip,
+            announced_since_ms,
+            expected_ip,
+            ..
+        } = upstream;
         let what = match (announced_ip.as_str(), expected_ip.as_str()) {
             ("", expected) if upstream.invalid_announcement.is_some() => {
-                let expected = if expected.is_empty() { "an address" } else { expected };
-                format!("{}, and SHOULD BE {expected}", super::upstream_text::announcement(upstream))
+                let expected = if expected.is_empty() {
+                    "an address"
+                } else {
+                    expected
+                };
+                format!(
+                    "{}, and SHOULD BE {expected}",
+                    super::upstream_text::announcement(upstream)
+                )
             }
             ("", _) => "unknown: the instance does not report it".to_owned(),
             (announced, expected) => {
-                let since =
-                    if *announced_since_ms > 0 { format::ago(*announced_since_ms) } else { "?".to_owned() };
+                let since = if *announced_since_ms > 0 {
+                    format::ago(*announced_since_ms)
+                } else {
+                    "?".to_owned()
+                };
                 let differs = !expected.is_empty() && announced != expected;
-                let wrong = if differs { format!(", and SHOULD BE {expected}") } else { String::new() };
+                let wrong = if differs {
+                    format!(", and SHOULD BE {expected}")
+                } else {
+                    String::new()
+                };
                 format!("{announced} for {since}{wrong}")
             }
         };

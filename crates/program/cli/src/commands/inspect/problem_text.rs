@@ -15,20 +15,37 @@ pub(super) fn summary(health: &v1::ClusterHealth) -> String {
         ));
     }
     for problem in &health.problems {
-        let label = if problem.alarms.is_empty() { "PROBLEM" } else { "ALARM" };
+        let label = if problem.alarms.is_empty() {
+            "PROBLEM"
+        } else {
+            "ALARM"
+        };
         let title = one_line(&problem.title);
         text.push_str(&format!(
             "  {label:<11}{}. {}\n",
             title.trim_end_matches('.'),
             one_line(&problem.remedy)
         ));
-        text.extend(problem.consequences.iter().map(|line| format!("             - {}\n", one_line(line))));
+        text.extend(
+            problem
+                .consequences
+                .iter()
+                .map(|line| format!("             - {}\n", one_line(line))),
+        );
         if !problem.runbook.is_empty() {
-            text.push_str(&format!("             Runbook: {}\n", one_line(&problem.runbook)));
+            text.push_str(&format!(
+                "             Runbook: {}\n",
+                one_line(&problem.runbook)
+            ));
         }
     }
     if health.problems.is_empty() {
-        text.extend(health.alarms.iter().map(|alarm| format!("  ALARM      {}\n", one_line(&alarm.title))));
+        text.extend(
+            health
+                .alarms
+                .iter()
+                .map(|alarm| format!("  ALARM      {}\n", one_line(&alarm.title))),
+        );
     }
     text
 }

@@ -36,7 +36,10 @@ impl NodeSurvey {
     pub(super) fn of(answers: Vec<(SocketAddr, v1::GetStateResponse)>) -> Option<Self> {
         let (addresses, views): (Vec<_>, Vec<NodeView>) =
             answers.into_iter().map(|(at, it)| (at, it.into())).unzip();
-        let (newest, _) = addresses.into_iter().zip(&views).max_by_key(|(_, view)| view.recency())?;
+        let (newest, _) = addresses
+            .into_iter()
+            .zip(&views)
+            .max_by_key(|(_, view)| view.recency())?;
         Some(Self { newest, views })
     }
 
@@ -56,17 +59,32 @@ impl NodeSurvey {
     }
 
     fn notice_with(&self, has_remedy: bool) -> String {
-        let Some(view) = ClusterView::of(&self.views) else { return "NO QUORUM".to_owned() };
+        let Some(view) = ClusterView::of(&self.views) else {
+            return "NO QUORUM".to_owned();
+        };
         let answer = view.newest;
-        let node = answer.health.as_ref().map_or("", |health| &health.node_name);
-        let age = answer
-            .quorum_age_ms
-            .map_or_else(|| "of unknown age".to_owned(), |age| format!("{:.1} s old", age as f64 / 1e3));
-        let problem = if self.has_quorum() { "the leader is unreachable from here" } else { "NO QUORUM" };
-        let mut lines = vec![format!("{problem}: showing the local state of {node}, {age}")];
+        let node = answer
+            .health
+            .as_ref()
+            .map_or("", |health| &health.node_name);
+        let age = answer.quorum_age_ms.map_or_else(
+            || "of unknown age".to_owned(),
+            |age| format!("{:.1} s old", age as f64 / 1e3),
+        );
+        let problem = if self.has_quorum() {
+            "the leader is unreachable from here"
+        } else {
+            "NO QUORUM"
+        };
+        let mut lines = vec![format!(
+            "{problem}: showing the local state of {node}, {age}"
+        )];
         for health in &view.healths {
             lines.extend(
-                health.diagnosis.iter().map(|line| format!("  cause      {}: {line}", health.node_name)),
+                health
+                    .diagnosis
+                    .iter()
+                    .map(|line| format!("  cause      {}: {line}", health.node_name)),
             );
         }
         let (all, missing) = (view.voters().count(), view.missing_voters());
@@ -115,7 +133,14 @@ pub(crate) async fn read<T>(
         _ => error,
     })?;
     anstream::eprintln!("{}", survey.notice());
-    Ok((answer, if survey.has_quorum() { Exit::Done } else { Exit::NoQuorum }))
+    Ok((
+        answer,
+        if survey.has_quorum() {
+            Exit::Done
+        } else {
+            Exit::NoQuorum
+        },
+    ))
 }
 
 /// Returns the cluster's answer, or the nodes' local states if every node that answers reports no quorum.
@@ -152,8 +177,12 @@ mod tests {
         revision: u64,
         has_quorum: bool,
     ) -> (SocketAddr, v1::GetStateResponse) {
-        let member =
-            |id: u64| v1::Member { id, name: format!("node-{id}"), votes: id < 6, ..v1::Member::default() };
+        let member = |id: u64| v1::Member {
+            id,
+            name: format!("node-{id}"),
+            votes: id < 6,
+            ..v1::Member::default()
+        };
         let health = v1::ClusterHealth {
             node,
             node_name: format!("node-{node}"),
@@ -169,21 +198,30 @@ mod tests {
             state: Some(v1::State::default()),
             ..v1::GetStateResponse::default()
         };
-        (SocketAddr::from(([127, 0, 0, 1], 7_000 + node as u16)), response)
+        (
+            SocketAddr::from(([127, 0, 0, 1], 7_000 + node as u16)),
+            response,
+        )
     }
 
     #[test]
     fn without_a_quorum_the_missing_voters_are_named() {
         // Node 3 does not answer here, but it answers node 2.
-        let survey =
-            NodeSurvey::of(vec![answer(1, &[2], 7, false), answer(2, &[1, 3, 6], 9, false)]).unwrap();
+        let survey = NodeSurvey::of(vec![
+            answer(1, &[2], 7, false),
+            answer(2, &[1, 3, 6], 9, false),
+        ])
+        .unwrap();
         let view = ClusterView::of(&survey.views).unwrap();
         assert_eq!(view.newest.revision, 9);
         assert_eq!(view.missing_voters(), ["node-4", "node-5"]);
         let survey = NodeSurvey::of(vec![answer(1, &[2], 7, false)]).unwrap();
         let notice = survey.notice();
         let lines: Vec<_> = notice.lines().collect();
-        assert_eq!(lines[0], "NO QUORUM: showing the local state of node-1, 12.3 s old");
+        assert_eq!(
+            lines[0],
+            "NO QUORUM: showing the local state of node-1, 12.3 s old"
+        );
         assert!(
             lines[1].contains("node-3 node-4 node-5: 2 of 5 voters are up, and 3 are needed"),
             "{notice}"
@@ -196,23 +234,41 @@ mod tests {
         let mut empty = answer(2, &[], 0, false);
         empty.1.health.as_mut().unwrap().members.clear();
         let notice = NodeSurvey::of(vec![empty]).unwrap().notice();
-        assert!(notice.contains("`bootstrap = true`") && !notice.contains("recover"), "{notice}");
+        assert!(
+            notice.contains("`bootstrap = true`") && !notice.contains("recover"),
+            "{notice}"
+        );
     }
 
     #[test]
     fn without_a_quorum_each_diagnosis_is_shown() {
         let mut older = answer(1, &[2], 7, false);
-        older.1.health.as_mut().unwrap().diagnosis.push("the clock is wrong".to_owned());
-        let notice = NodeSurvey::of(vec![older, answer(2, &[1], 9, false)]).unwrap().notice();
-        assert_eq!(notice.lines().nth(1), Some("  cause      node-1: the clock is wrong"), "{notice}");
+        older
+            .1
+            .health
+            .as_mut()
+            .unwrap()
+            .diagnosis
+            .push("the clock is wrong".to_owned());
+        let notice = NodeSurvey::of(vec![older, answer(2, &[1], 9, false)])
+            .unwrap()
+            .notice();
+        assert_eq!(
+            notice.lines().nth(1),
+            Some("  cause      node-1: the clock is wrong"),
+            "{notice}"
+        );
     }
 
     #[test]
     fn an_unreachable_leader_is_not_a_lost_quorum() {
-        let survey = NodeSurvey::of(vec![answer(1, &[], 9, false), answer(2, &[1, 3], 7, true)]).unwrap();
+        let survey =
+            NodeSurvey::of(vec![answer(1, &[], 9, false), answer(2, &[1, 3], 7, true)]).unwrap();
         let notice = survey.notice();
         assert!(
-            notice.starts_with("the leader is unreachable from here: showing the local state of node-2"),
+            notice.starts_with(
+                "the leader is unreachable from here: showing the local state of node-2"
+            ),
             "{notice}"
         );
     }

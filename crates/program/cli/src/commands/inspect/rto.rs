@@ -11,17 +11,27 @@ use twinsite_api::v1;
 /// `twinsite rto`.
 pub(crate) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let (v1::GetLedgerResponse { rows, availability, .. }, exit) =
-        read(&client, async |client| client.failover_stats().await).await?;
+    let (
+        v1::GetLedgerResponse {
+            rows, availability, ..
+        },
+        exit,
+    ) = read(&client, async |client| client.failover_stats().await).await?;
     if arguments.client.json {
         output::json(&Value::Array(rows.iter().map(row_json).collect()))?;
         return Ok(exit);
     }
     for address in &availability {
-        output::line(&format!("availability of {}: {}", address.floating_ip, address.text()))?;
+        output::line(&format!(
+            "availability of {}: {}",
+            address.floating_ip,
+            address.text()
+        ))?;
     }
     if rows.is_empty() {
-        output::line("no address has moved from one owner to another yet; `twinsite drill` rehearses it")?;
+        output::line(
+            "no address has moved from one owner to another yet; `twinsite drill` rehearses it",
+        )?;
     } else {
         output::line(&text(&rows))?;
     }
@@ -60,7 +70,10 @@ fn text(rows: &[v1::LedgerRow]) -> String {
     let mut table = output::table(&["MOVES", "PHASE", "COUNT", "MEDIAN", "P90", "P99", "LONGEST"]);
     for row in rows {
         let way = format::trigger(row.way());
-        let steps = row.steps.iter().map(|step| (format::step(step.step()), step.spread.as_ref()));
+        let steps = row
+            .steps
+            .iter()
+            .map(|step| (format::step(step.step()), step.spread.as_ref()));
         let sums = [
             ("= handover", row.handover.as_ref()),
             ("= outage", row.outage.as_ref()),
@@ -70,7 +83,13 @@ fn text(rows: &[v1::LedgerRow]) -> String {
             let Some(spread) = spread else { continue };
             let ms = |ms: u64| format!("{ms} ms");
             // A percentile of few moves only repeats the longest one.
-            let percentile = |least, value| if spread.count < least { "-".to_owned() } else { ms(value) };
+            let percentile = |least, value| {
+                if spread.count < least {
+                    "-".to_owned()
+                } else {
+                    ms(value)
+                }
+            };
             table.add_row([
                 way.to_owned(),
                 phase.to_owned(),
@@ -96,8 +115,19 @@ mod tests {
 
     #[test]
     fn a_row_has_its_phases_and_sums() {
-        let spread = |ms| Some(v1::Spread { count: 3, median_ms: ms, p90_ms: ms, p99_ms: ms, max_ms: ms });
-        let fence = v1::LedgerStep { step: v1::Step::Fence.into(), spread: spread(5) };
+        let spread = |ms| {
+            Some(v1::Spread {
+                count: 3,
+                median_ms: ms,
+                p90_ms: ms,
+                p99_ms: ms,
+                max_ms: ms,
+            })
+        };
+        let fence = v1::LedgerStep {
+            step: v1::Step::Fence.into(),
+            spread: spread(5),
+        };
         let row = v1::LedgerRow {
             way: v1::MoveWay::Released.into(),
             steps: vec![fence],
@@ -106,11 +136,20 @@ mod tests {
             whole: spread(70),
         };
         let text = text(std::slice::from_ref(&row));
-        let lines: Vec<Vec<_>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert_eq!(lines[1], ["released", "fence", "3", "5", "ms", "-", "-", "5", "ms"]);
+        let lines: Vec<Vec<_>> = text
+            .lines()
+            .map(|line| line.split_whitespace().collect())
+            .collect();
+        assert_eq!(
+            lines[1],
+            ["released", "fence", "3", "5", "ms", "-", "-", "5", "ms"]
+        );
         assert_eq!(lines[2][..5], ["released", "=", "handover", "3", "9"]);
         let json = row_json(&row);
-        assert_eq!((&json["way"], &json["steps"][0]["step"]), (&json!("released"), &json!("fence")));
+        assert_eq!(
+            (&json["way"], &json["steps"][0]["step"]),
+            (&json!("released"), &json!("fence"))
+        );
         assert_eq!(json["whole"]["p99_ms"], 70);
     }
 }

@@ -48,38 +48,68 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     let (mut views, notice) = fetch_views(client, arguments.local).await?;
     let (mut certificates, mut hosts, mut bootstrap) = (Vec::new(), Vec::new(), None);
     if notice.is_none()
-        && let Some(view) = views.iter_mut().max_by_key(|view| (view.leads(), view.recency()))
+        && let Some(view) = views
+            .iter_mut()
+            .max_by_key(|view| (view.leads(), view.recency()))
         && view.response.has_quorum
     {
         let checks = client.check_hosts(v1::CheckHostsRequest::default(), Duration::ZERO);
-        let (warnings, checks) =
-            tokio::join!(expiry_warnings(client, arguments.client.client.as_deref()), checks);
+        let (warnings, checks) = tokio::join!(
+            expiry_warnings(client, arguments.client.client.as_deref()),
+            checks
+        );
         // An older node lacks the call.
         let checks = checks.unwrap_or_default();
         // A demo ends with its only machine.
-        let mut members = view.response.health.iter().flat_map(|health| &health.members);
+        let mut members = view
+            .response
+            .health
+            .iter()
+            .flat_map(|health| &health.members);
         let is_demo = members.all(|member| member.address.starts_with("127."));
         bootstrap = checks.bootstrap_warning().filter(|_| !is_demo);
         (certificates, hosts) = (warnings, checks.differences);
-        for ip in view.response.state.iter().flat_map(|state| &state.floating_ips) {
+        for ip in view
+            .response
+            .state
+            .iter()
+            .flat_map(|state| &state.floating_ips)
+        {
             // The explanation is optional, so it is omitted during a leader change.
-            view.explanations.extend(client.explain(Some(&ip.name)).await.ok());
+            view.explanations
+                .extend(client.explain(Some(&ip.name)).await.ok());
         }
     }
     let screen = StatusScreen::of(&views, notice)
         .ok_or_else(|| CliError::Unreachable("no node has sent its state; try again".to_owned()))?;
-    let screen = StatusScreen { certificates, hosts, bootstrap, ..screen };
+    let screen = StatusScreen {
+        certificates,
+        hosts,
+        bootstrap,
+        ..screen
+    };
     if arguments.client.json {
         output::json(&screen.json())?;
     } else {
         output::escaped(&screen.text())?;
     }
-    Ok(if screen.view.newest.has_quorum { Exit::Done } else { Exit::NoQuorum })
+    Ok(if screen.view.newest.has_quorum {
+        Exit::Done
+    } else {
+        Exit::NoQuorum
+    })
 }
 
 /// Returns the cluster's response. Without one, it returns the nodes' local states and a notice about them.
-async fn fetch_views(client: &Client, local: bool) -> Result<(Vec<NodeView>, Option<String>), CliError> {
-    let agreed = if local { None } else { Some(ask(client, async |client| client.state().await).await) };
+async fn fetch_views(
+    client: &Client,
+    local: bool,
+) -> Result<(Vec<NodeView>, Option<String>), CliError> {
+    let agreed = if local {
+        None
+    } else {
+        Some(ask(client, async |client| client.state().await).await)
+    };
     let survey = match agreed {
         Some(Ok(Ok(response))) => return Ok((vec![response.into()], None)),
         Some(Ok(Err(error))) if !is_out_of_reach(&error) => return Err(error.into()),
@@ -229,7 +259,11 @@ impl<'a> StatusScreen<'a> {
 
     /// Whether a node is up, according to the leader or else to the surveyed nodes.
     fn is_up(&self, node: u64) -> Option<bool> {
-        if self.notice.is_some() { Some(self.view.is_up(node)) } else { self.view.member(node)?.heard }
+        if self.notice.is_some() {
+            Some(self.view.is_up(node))
+        } else {
+            self.view.member(node)?.heard
+        }
     }
 
     fn truth(&self, ip: &str) -> v1::FloatingIpTruth {
@@ -244,7 +278,10 @@ impl<'a> StatusScreen<'a> {
         } else {
             &self.health.leader_name
         };
-        let tolerates = self.health.tolerated_failures.filter(|_| self.view.newest.has_quorum);
+        let tolerates = self
+            .health
+            .tolerated_failures
+            .filter(|_| self.view.newest.has_quorum);
         let tolerates = tolerates.map_or_else(String::new, |count| match count {
             0 => "; TOLERATES NO FURTHER FAILURE".to_owned(),
             1 => "; tolerates 1 more failure".to_owned(),
@@ -255,7 +292,10 @@ impl<'a> StatusScreen<'a> {
             self.state.cluster, self.view.newest.revision
         ));
         for line in self.hosts.iter().chain(&self.bootstrap) {
-            text.push_str(&format!("  HOST       {}\n", twinsite_diagnostics::one_line(line)));
+            text.push_str(&format!(
+                "  HOST       {}\n",
+                twinsite_diagnostics::one_line(line)
+            ));
         }
         for line in &self.certificates {
             text.push_str(&format!("{line}\n"));
@@ -285,8 +325,11 @@ impl<'a> StatusScreen<'a> {
                 twinsite_diagnostics::one_line(&pause.reason)
             ));
         }
-        if let Some(trial) =
-            self.state.trial.as_ref().filter(|trial| trial.outcome() == v1::TrialOutcome::Unspecified)
+        if let Some(trial) = self
+            .state
+            .trial
+            .as_ref()
+            .filter(|trial| trial.outcome() == v1::TrialOutcome::Unspecified)
         {
             text.push_str(&format!(
                 "\nTRIAL of the change by {} until {}\n",
@@ -319,12 +362,19 @@ impl<'a> StatusScreen<'a> {
                 )
             },
         );
-        let joins =
-            if ip.joins.is_empty() { String::new() } else { format!(", second entrance to {}", ip.joins) };
+        let joins = if ip.joins.is_empty() {
+            String::new()
+        } else {
+            format!(", second entrance to {}", ip.joins)
+        };
         let mut text = format!("{} {}{joins}\n  agreed     {owner}\n", ip.name, ip.address);
         if let Some(closure) = &ip.closure {
             let why = twinsite_diagnostics::one_line(&closure.why);
-            return text + &format!("  CLOSED     for {}: {why}\n", format::ago(closure.since_ms));
+            return text
+                + &format!(
+                    "  CLOSED     for {}: {why}\n",
+                    format::ago(closure.since_ms)
+                );
         }
         if let Some(site) = self.view.shared_site(ip) {
             text.push_str(&format!(
@@ -339,24 +389,41 @@ impl<'a> StatusScreen<'a> {
             ));
         }
         let list = |items: Vec<String>, none: &str| {
-            if items.is_empty() { none.to_owned() } else { items.join(", ") }
+            if items.is_empty() {
+                none.to_owned()
+            } else {
+                items.join(", ")
+            }
         };
-        let unknown = if self.health.truths.is_empty() { "unknown to this node" } else { "nobody" };
-        let held = truth
-            .held_by
-            .iter()
-            .map(|holder| format!("{} (token {})", holder.node_name, format::token(holder.token.as_ref())));
+        let unknown = if self.health.truths.is_empty() {
+            "unknown to this node"
+        } else {
+            "nobody"
+        };
+        let held = truth.held_by.iter().map(|holder| {
+            format!(
+                "{} (token {})",
+                holder.node_name,
+                format::token(holder.token.as_ref())
+            )
+        });
         text.push_str(&format!("  kernel     {}\n", list(held.collect(), unknown)));
         let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
         for probe in &truth.outside {
             let what = if probe.node.is_some() {
-                format!("{} (token {})", probe.node_name, format::token(probe.token.as_ref()))
+                format!(
+                    "{} (token {})",
+                    probe.node_name,
+                    format::token(probe.token.as_ref())
+                )
             } else {
                 probe.silent.clone()
             };
             seen.entry(what).or_default().push(&probe.asked_by);
         }
-        let seen = seen.into_iter().map(|(what, by)| format!("{what}, seen by {}", by.join(" ")));
+        let seen = seen
+            .into_iter()
+            .map(|(what, by)| format!("{what}, seen by {}", by.join(" ")));
         text.push_str(&format!("  outside    {}\n", list(seen.collect(), unknown)));
         if truth.segment_only {
             text.push_str(&format!("  note       {SEGMENT_ONLY}\n"));
@@ -366,29 +433,49 @@ impl<'a> StatusScreen<'a> {
         }));
         for unable in &truth.unable {
             let line = format!("{} could not serve it: {}", unable.node_name, unable.why);
-            text.push_str(&format!("  UNABLE     {}\n", self.view.without_known_reason(&line)));
+            text.push_str(&format!(
+                "  UNABLE     {}\n",
+                self.view.without_known_reason(&line)
+            ));
         }
         if let Some(pending) = self.view.pending(&ip.name) {
             text.push_str(&format!("  PENDING    {pending}\n"));
         }
         let mut announced = std::collections::BTreeMap::<(&str, &str), u32>::new();
         for upstream in self.state.upstreams.iter().filter(|upstream| !upstream.tcp) {
-            *announced.entry((&upstream.site, &upstream.announced_ip)).or_default() += 1;
+            *announced
+                .entry((&upstream.site, &upstream.announced_ip))
+                .or_default() += 1;
         }
         let announced = announced.into_iter().map(|((site, address), count)| {
-            let address = if address.is_empty() { "unknown" } else { address };
+            let address = if address.is_empty() {
+                "unknown"
+            } else {
+                address
+            };
             format!("{address} at {site} ({count})")
         });
         if !self.state.without_media && ip.joins.is_empty() {
-            text.push_str(&format!("  announced  {}\n", list(announced.collect(), "nothing")));
+            text.push_str(&format!(
+                "  announced  {}\n",
+                list(announced.collect(), "nothing")
+            ));
         }
         let media = truth.media.iter().map(|probe| {
-            let lost = probe.lost.iter().map(|lost| format!("{}: {}", lost.upstream, lost.detail));
-            let lost = std::iter::once(format!("{} reached", probe.reached)).chain(lost).collect::<Vec<_>>();
+            let lost = probe
+                .lost
+                .iter()
+                .map(|lost| format!("{}: {}", lost.upstream, lost.detail));
+            let lost = std::iter::once(format!("{} reached", probe.reached))
+                .chain(lost)
+                .collect::<Vec<_>>();
             format!("{} from {}", lost.join(", "), probe.asked_by)
         });
         if !truth.media.is_empty() {
-            text.push_str(&format!("  media      {}\n", media.collect::<Vec<_>>().join("; ")));
+            text.push_str(&format!(
+                "  media      {}\n",
+                media.collect::<Vec<_>>().join("; ")
+            ));
         }
         for difference in self.view.disagreements(ip) {
             text.push_str(&format!("  DIFFERS    {difference}\n"));
@@ -400,14 +487,23 @@ impl<'a> StatusScreen<'a> {
             ));
         }
         if let Some(operation) = &ip.operation {
-            text.push_str(&format!("  MOVING     {}\n", super::events::operation_text(operation)));
+            text.push_str(&format!(
+                "  MOVING     {}\n",
+                super::events::operation_text(operation)
+            ));
         }
         if let Some(forecast) = self.view.forecast(&ip.name).filter(|_| !ip.fixed) {
             text.push_str(&if forecast.possible() {
                 let (to, site) = (&forecast.target_name, self.site_suffix(forecast.target));
-                format!("  failover   possible now, to {to}{site}: {}\n", forecast.outages())
+                format!(
+                    "  failover   possible now, to {to}{site}: {}\n",
+                    forecast.outages()
+                )
             } else {
-                format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", self.view.why_no_failover(forecast))
+                format!(
+                    "  FAILOVER   NOT POSSIBLE NOW: {}\n",
+                    self.view.why_no_failover(forecast)
+                )
             });
         }
         text
@@ -422,15 +518,23 @@ impl<'a> StatusScreen<'a> {
     /// Lists the instances whose announced address differs from the one expected for the current owners.
     fn misannounced(&self) -> Vec<String> {
         let wrong = self.state.upstreams.iter().filter_map(|upstream| {
-            let (v1::UpstreamState { name, expected_ip, .. }, announced) = (upstream, announcement(upstream));
-            let differs = !announced.is_empty() && !expected_ip.is_empty() && announced != *expected_ip;
-            differs.then(|| format!("{name} announces {announced}, and should announce {expected_ip}"))
+            let (
+                v1::UpstreamState {
+                    name, expected_ip, ..
+                },
+                announced,
+            ) = (upstream, announcement(upstream));
+            let differs =
+                !announced.is_empty() && !expected_ip.is_empty() && announced != *expected_ip;
+            differs
+                .then(|| format!("{name} announces {announced}, and should announce {expected_ip}"))
         });
         wrong.collect()
     }
 
     fn nodes_text(&self) -> String {
-        let mut table = output::table(&["NODE", "SITE", "KIND", "PART", "HEARD", "VERSION", "UP FOR"]);
+        let mut table =
+            output::table(&["NODE", "SITE", "KIND", "PART", "HEARD", "VERSION", "UP FOR"]);
         for node in &self.state.nodes {
             let member = self.view.member(node.id);
             let part = match member {
@@ -445,7 +549,15 @@ impl<'a> StatusScreen<'a> {
                 None => "?",
             };
             let up = format::ago(node.since_ms);
-            table.add_row([&*node.name, &node.site, &node.kind, part, heard, &node.version, &up]);
+            table.add_row([
+                &*node.name,
+                &node.site,
+                &node.kind,
+                part,
+                heard,
+                &node.version,
+                &up,
+            ]);
         }
         table.to_string()
     }
@@ -454,13 +566,28 @@ impl<'a> StatusScreen<'a> {
 /// Formats the newest routing, and the nodes that failed to move the address. `shorten` omits a known reason.
 fn provider_text(sights: &[v1::ProviderSight], shorten: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
-    let known = sights.iter().filter(|sight| sight.answered || sight.age_ms.is_some());
+    let known = sights
+        .iter()
+        .filter(|sight| sight.answered || sight.age_ms.is_some());
     if let Some(sight) = known.min_by_key(|sight| sight.age_ms) {
-        let to = if sight.node.is_some() { &*sight.node_name } else { "no node" };
+        let to = if sight.node.is_some() {
+            &*sight.node_name
+        } else {
+            "no node"
+        };
         let busy = if sight.busy { " (being changed)" } else { "" };
-        let by = if sight.read_by.is_empty() { &sight.asked_by } else { &sight.read_by };
-        let age = sight.age_ms.map(|age| format!(" {} s ago", age / 1_000)).unwrap_or_default();
-        text.push_str(&format!("  provider   routes it to {to}{busy}, seen by {by}{age}\n"));
+        let by = if sight.read_by.is_empty() {
+            &sight.asked_by
+        } else {
+            &sight.read_by
+        };
+        let age = sight
+            .age_ms
+            .map(|age| format!(" {} s ago", age / 1_000))
+            .unwrap_or_default();
+        text.push_str(&format!(
+            "  provider   routes it to {to}{busy}, seen by {by}{age}\n"
+        ));
     }
     for sight in sights.iter().filter(|sight| !sight.trouble.is_empty()) {
         let line = format!("{} could not move it: {}", sight.asked_by, sight.trouble);
@@ -487,11 +614,25 @@ mod tests {
     use crate::commands::screens::{SampleCluster, assert_screen};
     use twinsite_api::v1::ProviderSight;
 
-    fn screen(SampleCluster { state, health, explanation }: SampleCluster) -> String {
+    fn screen(
+        SampleCluster {
+            state,
+            health,
+            explanation,
+        }: SampleCluster,
+    ) -> String {
         let (revision, state, health) = (state.revision, Some(state), Some(health));
-        let response =
-            v1::GetStateResponse { revision, has_quorum: true, state, health, ..Default::default() };
-        let views = [NodeView { explanations: vec![explanation], ..response.into() }];
+        let response = v1::GetStateResponse {
+            revision,
+            has_quorum: true,
+            state,
+            health,
+            ..Default::default()
+        };
+        let views = [NodeView {
+            explanations: vec![explanation],
+            ..response.into()
+        }];
         StatusScreen::of(&views, None).unwrap().text()
     }
 

@@ -46,20 +46,30 @@ pub(crate) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
 
 fn print_once(overview: &Overview, as_json: bool) -> Result<Exit, CliError> {
     if !overview.is_reachable {
-        return Err(CliError::Unreachable("no node answers; `twinsite status` shows the errors".to_owned()));
+        return Err(CliError::Unreachable(
+            "no node answers; `twinsite status` shows the errors".to_owned(),
+        ));
     }
     if as_json {
         output::json(&json!(overview))?;
     } else {
         output::line(&lines(overview, DEFAULT_COLUMNS).join("\n"))?;
     }
-    Ok(if overview.has_quorum { Exit::Done } else { Exit::NoQuorum })
+    Ok(if overview.has_quorum {
+        Exit::Done
+    } else {
+        Exit::NoQuorum
+    })
 }
 
 fn read_keys() -> mpsc::Receiver<u8> {
     let (sender, keys) = mpsc::channel(16);
     std::thread::spawn(move || {
-        io::stdin().lock().bytes().map_while(Result::ok).try_for_each(|key| sender.blocking_send(key))
+        io::stdin()
+            .lock()
+            .bytes()
+            .map_while(Result::ok)
+            .try_for_each(|key| sender.blocking_send(key))
     });
     keys
 }
@@ -67,9 +77,16 @@ fn read_keys() -> mpsc::Receiver<u8> {
 /// Draws the lines that fit, from `first_line` on. Returns that line, limited to the text's end.
 fn draw(overview: &Overview, first_line: usize) -> io::Result<usize> {
     let (columns, rows) = terminal::size()?;
-    let (lines, room) = (lines(overview, columns.into()), usize::from(rows).saturating_sub(1));
+    let (lines, room) = (
+        lines(overview, columns.into()),
+        usize::from(rows).saturating_sub(1),
+    );
     let first_line = first_line.min(lines.len().saturating_sub(room));
-    let footer = if lines.len() > room { "q quits; the arrow keys scroll" } else { "q quits" };
+    let footer = if lines.len() > room {
+        "q quits; the arrow keys scroll"
+    } else {
+        "q quits"
+    };
     let mut frame = Vec::new();
     queue!(frame, cursor::MoveTo(0, 0))?;
     for line in lines.iter().skip(first_line).take(room) {
@@ -88,7 +105,12 @@ impl FullScreen {
     fn enter() -> io::Result<Self> {
         terminal::enable_raw_mode()?;
         let screen = Self;
-        execute!(io::stdout(), EnterAlternateScreen, DisableLineWrap, cursor::Hide)?;
+        execute!(
+            io::stdout(),
+            EnterAlternateScreen,
+            DisableLineWrap,
+            cursor::Hide
+        )?;
         Ok(screen)
     }
 }
@@ -96,7 +118,13 @@ impl FullScreen {
 impl Drop for FullScreen {
     fn drop(&mut self) {
         // The terminal may be gone.
-        execute!(io::stdout(), cursor::Show, EnableLineWrap, LeaveAlternateScreen).ok();
+        execute!(
+            io::stdout(),
+            cursor::Show,
+            EnableLineWrap,
+            LeaveAlternateScreen
+        )
+        .ok();
         terminal::disable_raw_mode().ok();
     }
 }

@@ -18,10 +18,20 @@ use twinsite_node::tasks::problem_messages;
 const HALF_MINUTE: Duration = Duration::from_secs(30);
 
 /// Checks the rule for the night, and compares the whole texts with their file.
-fn assert_texts(name: &str, status: &str, messages: &[Notification], [effect, cause, command]: [&str; 3]) {
-    let [message] = messages else { panic!("one cause needs one message: {messages:#?}") };
+fn assert_texts(
+    name: &str,
+    status: &str,
+    messages: &[Notification],
+    [effect, cause, command]: [&str; 3],
+) {
+    let [message] = messages else {
+        panic!("one cause needs one message: {messages:#?}")
+    };
     let message = format!("{}\n{}", message.title, message.text);
-    assert_screen(&format!("trouble-{name}"), &format!("{status}\n\n--- notification ---\n{message}"));
+    assert_screen(
+        &format!("trouble-{name}"),
+        &format!("{status}\n\n--- notification ---\n{message}"),
+    );
     for text in [status, &message] {
         let beginning = text.lines().take(2).collect::<Vec<_>>().join("\n");
         for part in [effect, cause, command] {
@@ -33,14 +43,22 @@ fn assert_texts(name: &str, status: &str, messages: &[Notification], [effect, ca
 fn assert_trouble(name: &str, mut cluster: Cluster, parts: [&str; 3]) {
     cluster.run(HALF_MINUTE);
     let views = [cluster.view()];
-    assert_texts(name, &StatusScreen::of(&views, None).unwrap().text(), &cluster.messages(), parts);
+    assert_texts(
+        name,
+        &StatusScreen::of(&views, None).unwrap().text(),
+        &cluster.messages(),
+        parts,
+    );
 }
 
 #[test]
 fn a_lost_quorum() {
     let cluster = Cluster::new(|_| {});
     let mut response = cluster.view().response;
-    let silent = OutsideView::Silent { port: Some(80), detail: "no response".to_owned() };
+    let silent = OutsideView::Silent {
+        port: Some(80),
+        detail: "no response".to_owned(),
+    };
     let loss = QuorumLoss {
         me: WITNESS,
         voters: [GRA, SBG, WITNESS].into(),
@@ -53,23 +71,42 @@ fn a_lost_quorum() {
     let health = response.health.as_mut().unwrap();
     (health.headline, health.problems, health.truths) = (Some(headline), vec![problem], Vec::new());
     (health.leader, health.hears) = (None, Vec::new());
-    health.members.iter_mut().for_each(|member| (member.leads, member.heard) = (false, None));
+    health
+        .members
+        .iter_mut()
+        .for_each(|member| (member.leads, member.heard) = (false, None));
     (response.has_quorum, response.quorum_age_ms) = (false, Some(30_000));
     let survey = NodeSurvey::of(vec![(([10, 3, 0, 1], 7_101).into(), response)]).unwrap();
-    let status = StatusScreen::of(&survey.views, Some(survey.notice_below_problems())).unwrap().text();
-    let parts = ["DOWN", "gra-1, sbg-1 missing", "`systemctl start twinsite-node`"];
-    assert_texts("lost-quorum", &status, &[problem_messages::of_quorum_loss(&loss)], parts);
+    let status = StatusScreen::of(&survey.views, Some(survey.notice_below_problems()))
+        .unwrap()
+        .text();
+    let parts = [
+        "DOWN",
+        "gra-1, sbg-1 missing",
+        "`systemctl start twinsite-node`",
+    ];
+    assert_texts(
+        "lost-quorum",
+        &status,
+        &[problem_messages::of_quorum_loss(&loss)],
+        parts,
+    );
 }
 
 #[test]
 fn a_lost_site() {
     let mut cluster = Cluster::new(|_| {});
     cluster.silent.insert(GRA);
-    cluster.upstream_error = |upstream| (upstream.site.as_str() == "gra").then_some("no response within 1 s");
+    cluster.upstream_error =
+        |upstream| (upstream.site.as_str() == "gra").then_some("no response within 1 s");
     assert_trouble(
         "lost-site",
         cluster,
-        ["Served", "Site gra has no node", "`systemctl status twinsite-node`"],
+        [
+            "Served",
+            "Site gra has no node",
+            "`systemctl status twinsite-node`",
+        ],
     );
 }
 
@@ -77,17 +114,31 @@ fn a_lost_site() {
 fn a_bad_change() {
     let mut cluster = Cluster::new(|_| {});
     cluster.apply("admin eva from 10.0.0.9", |spec| {
-        spec.upstreams.iter_mut().for_each(|it| it.address = it.address.replace("3443", "3444"));
+        spec.upstreams
+            .iter_mut()
+            .for_each(|it| it.address = it.address.replace("3443", "3444"));
     });
     cluster.upstream_error = |_| Some("connection refused");
-    assert_trouble("bad-change", cluster, ["DOWN", "eva from 10.0.0.9 changed", "`twinsite spec rollback`"]);
+    assert_trouble(
+        "bad-change",
+        cluster,
+        [
+            "DOWN",
+            "eva from 10.0.0.9 changed",
+            "`twinsite spec rollback`",
+        ],
+    );
 }
 
 #[test]
 fn dead_upstreams() {
     let mut cluster = Cluster::new(|_| {});
     cluster.upstream_error = |_| Some("connection refused");
-    assert_trouble("dead-upstreams", cluster, ["DOWN", "No upstream is healthy", "`twinsite upstream list`"]);
+    assert_trouble(
+        "dead-upstreams",
+        cluster,
+        ["DOWN", "No upstream is healthy", "`twinsite upstream list`"],
+    );
 }
 
 #[test]
@@ -100,9 +151,14 @@ fn a_lost_redis() {
         spec.redis.servers = spec.nodes[..2].iter().map(server).collect();
     });
     cluster.fault = |report| {
-        (report.redis.server, report.redis.server_error) = (None, Some("connection refused".to_owned()));
+        (report.redis.server, report.redis.server_error) =
+            (None, Some("connection refused".to_owned()));
     };
-    assert_trouble("lost-redis", cluster, ["log in", "Redis", "`twinsite redis show`"]);
+    assert_trouble(
+        "lost-redis",
+        cluster,
+        ["log in", "Redis", "`twinsite redis show`"],
+    );
 }
 
 #[test]
@@ -110,7 +166,11 @@ fn an_expired_certificate() {
     let mut cluster = Cluster::new(|_| {});
     cluster.fault = |report| {
         let why = "certificate `meet` has ended: renew it (it was good until 2027-01-14)";
-        for seen in report.floating_ips.values_mut().filter(|_| report.node != WITNESS) {
+        for seen in report
+            .floating_ips
+            .values_mut()
+            .filter(|_| report.node != WITNESS)
+        {
             seen.unable = Some(why.to_owned());
         }
     };
@@ -124,18 +184,27 @@ fn an_expired_certificate() {
 #[test]
 fn a_refusing_provider() {
     let mut cluster = Cluster::new(|spec| {
-        (spec.floating_ips[0].provider, spec.floating_ips[0].interface) = (ProviderKind::Ovh, None);
+        (
+            spec.floating_ips[0].provider,
+            spec.floating_ips[0].interface,
+        ) = (ProviderKind::Ovh, None);
     });
     cluster.fault = |report| {
         let why = "OVH refuses the consumer key: create a new one";
         for seen in report.floating_ips.values_mut() {
-            seen.provider = Some(ProviderView::Unable { why: why.to_owned() });
+            seen.provider = Some(ProviderView::Unable {
+                why: why.to_owned(),
+            });
         }
     };
     assert_trouble(
         "refusing-provider",
         cluster,
-        ["a failover is not possible", "refuses the consumer key", "`twinsite check --all`"],
+        [
+            "a failover is not possible",
+            "refuses the consumer key",
+            "`twinsite check --all`",
+        ],
     );
 }
 
@@ -144,11 +213,22 @@ fn a_pulled_cable() {
     let mut cluster = Cluster::new(|_| {});
     cluster.fault = |report| {
         let why = "the interface `eth0` has no carrier: check its cable and its switch port";
-        for seen in report.floating_ips.values_mut().filter(|_| report.node == GRA) {
-            seen.path = PathView::Broken { fault: PathFault::NoCarrier, why: why.to_owned() };
+        for seen in report
+            .floating_ips
+            .values_mut()
+            .filter(|_| report.node == GRA)
+        {
+            seen.path = PathView::Broken {
+                fault: PathFault::NoCarrier,
+                why: why.to_owned(),
+            };
         }
     };
-    assert_trouble("pulled-cable", cluster, ["Served", "check its cable", "`twinsite explain`"]);
+    assert_trouble(
+        "pulled-cable",
+        cluster,
+        ["Served", "check its cable", "`twinsite explain`"],
+    );
 }
 
 #[test]
@@ -156,14 +236,25 @@ fn a_plan_is_refused_once_the_target_has_a_fault() {
     let mut cluster = Cluster::new(|_| {});
     cluster.fault = |report| {
         report.load.relays = true;
-        (report.load.rooms, report.load.tunnels) = if report.node == GRA { (30, 212) } else { (0, 0) };
+        (report.load.rooms, report.load.tunnels) = if report.node == GRA {
+            (30, 212)
+        } else {
+            (0, 0)
+        };
     };
     cluster.run(HALF_MINUTE);
     assert_screen("plan-healthy", &plan_text(&cluster.plan("sbg")));
     cluster.fault = |report| {
-        for seen in report.floating_ips.values_mut().filter(|_| report.node == SBG) {
+        for seen in report
+            .floating_ips
+            .values_mut()
+            .filter(|_| report.node == SBG)
+        {
             let why = "the interface `eth0` has no carrier".to_owned();
-            seen.path = PathView::Broken { fault: PathFault::NoCarrier, why };
+            seen.path = PathView::Broken {
+                fault: PathFault::NoCarrier,
+                why,
+            };
         }
     };
     cluster.run(HALF_MINUTE);

@@ -16,17 +16,29 @@ pub(crate) fn announcement(upstream: &v1::UpstreamState) -> String {
 
 /// Formats the upstreams with their verdicts and the evidence.
 pub(crate) fn upstreams_text(state: &v1::State) -> String {
-    let mut table =
-        output::table(&["UPSTREAM", "SITE", "ADDRESS", "VERDICT", "FOR", "ANNOUNCES", "EVIDENCE"]);
+    let mut table = output::table(&[
+        "UPSTREAM",
+        "SITE",
+        "ADDRESS",
+        "VERDICT",
+        "FOR",
+        "ANNOUNCES",
+        "EVIDENCE",
+    ]);
     if let Some(column) = table.column_mut(5).filter(|_| state.without_media) {
         column.set_constraint(ColumnConstraint::Hidden);
     }
     for upstream in &state.upstreams {
-        let verdict = if upstream.not_primary { "not primary" } else { format::verdict(upstream.verdict()) };
+        let verdict = if upstream.not_primary {
+            "not primary"
+        } else {
+            format::verdict(upstream.verdict())
+        };
         let since = format::ago(upstream.since_ms);
         // Without the leader, the evidence is that of the last change of the verdict.
-        let age =
-            upstream.evidence_age_ms.map_or_else(|| since.clone(), |age| format!("{}s", age.div_ceil(1_000)));
+        let age = upstream
+            .evidence_age_ms
+            .map_or_else(|| since.clone(), |age| format!("{}s", age.div_ceil(1_000)));
         let evidence = if upstream.evidence.is_empty() {
             String::new()
         } else {
@@ -55,7 +67,9 @@ fn group_evidence(evidence: &[String]) -> String {
             None => opinions.push((opinion, vec![who])),
         }
     }
-    let texts = opinions.iter().map(|(opinion, observers)| format!("{opinion}: {}", observers.join(" ")));
+    let texts = opinions
+        .iter()
+        .map(|(opinion, observers)| format!("{opinion}: {}", observers.join(" ")));
     texts.collect::<Vec<_>>().join("; ")
 }
 
@@ -85,9 +99,16 @@ mod tests {
 
     #[test]
     fn identical_evidence_is_grouped() {
-        let evidence =
-            ["gra-1: good (answers)", "gra-2: bad (503)", "sbg-1: good (answers)"].map(str::to_owned);
-        assert_eq!(group_evidence(&evidence), "good (answers): gra-1 sbg-1; bad (503): gra-2");
+        let evidence = [
+            "gra-1: good (answers)",
+            "gra-2: bad (503)",
+            "sbg-1: good (answers)",
+        ]
+        .map(str::to_owned);
+        assert_eq!(
+            group_evidence(&evidence),
+            "good (answers): gra-1 sbg-1; bad (503): gra-2"
+        );
         assert_eq!(group_evidence(&[]), "");
     }
 }

@@ -221,7 +221,13 @@ pub struct ShapeArguments {
 impl ShapeArguments {
     /// Whether no impairment was given.
     pub fn is_empty(&self) -> bool {
-        let Self { delay, jitter, loss, rate, cut } = self;
+        let Self {
+            delay,
+            jitter,
+            loss,
+            rate,
+            cut,
+        } = self;
         delay.is_none() && jitter.is_none() && loss.is_none() && rate.is_none() && !cut
     }
 }
@@ -277,7 +283,9 @@ pub struct DownArguments {
 }
 
 fn percent(text: &str) -> Result<LossPercent, String> {
-    let number: u8 =
-        text.trim_end_matches('%').parse().map_err(|_| "write a whole number, as in 20".to_owned())?;
+    let number: u8 = text
+        .trim_end_matches('%')
+        .parse()
+        .map_err(|_| "write a whole number, as in 20".to_owned())?;
     LossPercent::try_from(number).map_err(|error| error.to_string())
 }

@@ -41,7 +41,11 @@ fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwork>>, CliEr
     if !arguments.lab {
         return Ok(None);
     }
-    let scenario = arguments.scenario.as_deref().map(scenarios::load).transpose()?;
+    let scenario = arguments
+        .scenario
+        .as_deref()
+        .map(scenarios::load)
+        .transpose()?;
     let shape = shape(arguments, scenario.as_ref().map(|chosen| &chosen.scenario));
     local_cluster::enter_lab(&shape).map(Some)
 }
@@ -49,7 +53,11 @@ fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwork>>, CliEr
 /// Returns the cluster's size and address family.
 fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> ClusterShape {
     let shape = scenario.map_or_else(ClusterShape::default, Scenario::shape);
-    let family = if arguments.ipv6 { Family::Ipv6 } else { shape.family };
+    let family = if arguments.ipv6 {
+        Family::Ipv6
+    } else {
+        shape.family
+    };
     ClusterShape { family, ..shape }
 }
 
@@ -59,15 +67,26 @@ async fn run_cluster(
     lab: Option<Arc<LabNetwork>>,
     console: ConsoleServer,
 ) -> Result<Exit, CliError> {
-    let scenario =
-        arguments.scenario.as_deref().map(scenarios::load).transpose()?.map(|chosen| chosen.scenario);
-    let as_client = lab.as_ref().map(|lab| format!("{} ", lab.as_client())).unwrap_or_default();
+    let scenario = arguments
+        .scenario
+        .as_deref()
+        .map(scenarios::load)
+        .transpose()?
+        .map(|chosen| chosen.scenario);
+    let as_client = lab
+        .as_ref()
+        .map(|lab| format!("{} ", lab.as_client()))
+        .unwrap_or_default();
     let launcher = Launcher::new(std::env::current_exe().map_err(CliError::Output)?);
     let (redis, embedded) = (arguments.redis.as_deref(), arguments.embedded);
     let store = local_cluster::store(redis, embedded, scenario.as_ref(), &launcher)?;
     if let Some(scenario) = &scenario {
         // Reject an unsuitable scenario before any process starts.
-        let ground = if lab.is_some() { NetworkMode::Lab } else { NetworkMode::Loopback };
+        let ground = if lab.is_some() {
+            NetworkMode::Lab
+        } else {
+            NetworkMode::Loopback
+        };
         engine::suits(scenario, ground, &store)?;
     }
     let mut options = ClusterOptions {
@@ -86,7 +105,8 @@ async fn run_cluster(
     let mut interrupts = Interrupts::new();
     let start = async {
         // A second start needs a new folder, and new hosts.
-        let may_repeat = may_slow_down(arguments) && arguments.directory.is_none() && !arguments.lab;
+        let may_repeat =
+            may_slow_down(arguments) && arguments.directory.is_none() && !arguments.lab;
         let stall = tokio::spawn(next_stall());
         let started = LocalCluster::start(options.clone(), &progress).await;
         let has_stalled = stall.is_finished();
@@ -100,13 +120,23 @@ async fn run_cluster(
         }
         progress.end();
         anstream::eprintln!("this machine has stalled, {SLOWER}");
-        LocalCluster::start(ClusterOptions { profile: Profile::Wan, ..options }, &progress).await
+        LocalCluster::start(
+            ClusterOptions {
+                profile: Profile::Wan,
+                ..options
+            },
+            &progress,
+        )
+        .await
     };
     let mut local = tokio::select! {
         started = start => started?,
         () = interrupts.next() => return Ok(Exit::Refused), // dropping the future stops all started processes
     };
-    let (welcome, file) = (introduction(&local.cluster, &as_client, &console.url()), local.file.clone());
+    let (welcome, file) = (
+        introduction(&local.cluster, &as_client, &console.url()),
+        local.file.clone(),
+    );
     let outcome = tokio::select! {
         outcome = run_or_follow(arguments, scenario.as_ref(), &mut local, &progress, &welcome) => outcome,
         error = console::serve(console, &file) => Err(error),
@@ -133,17 +163,30 @@ async fn run_or_follow(
             Err(error) = slow_down_after_stall(api), if watches => Err(error),
         };
     };
-    let options = engine::DrillOptions { runs: arguments.runs, ..engine::DrillOptions::default() };
+    let options = engine::DrillOptions {
+        runs: arguments.runs,
+        ..engine::DrillOptions::default()
+    };
     let mut on_progress = |at: engine::DrillProgress| {
-        progress.show(&format!("{} run {}/{}: {}", scenario.name.get_ref(), at.run, at.runs, at.now));
+        progress.show(&format!(
+            "{} run {}/{}: {}",
+            scenario.name.get_ref(),
+            at.run,
+            at.runs,
+            at.now
+        ));
     };
     let report = engine::run(scenario, cluster, api, &options, &mut on_progress).await?;
     progress.end();
     if arguments.json {
-        let text = report.to_json().map_err(|error| CliError::Output(error.into()))?;
+        let text = report
+            .to_json()
+            .map_err(|error| CliError::Output(error.into()))?;
         output::line(&text)?;
     } else {
-        report.write_text(&mut anstream::stdout()).map_err(CliError::Output)?;
+        report
+            .write_text(&mut anstream::stdout())
+            .map_err(CliError::Output)?;
     }
     Ok(report.verdict.into())
 }
@@ -155,7 +198,13 @@ const fn may_slow_down(arguments: &DemoArguments) -> bool {
 /// Changes the running cluster to the timings `wan` when the machine has stalled.
 async fn slow_down_after_stall(api: &DrillApi) -> Result<(), CliError> {
     next_stall().await;
-    let change = async || api.apply(&ClusterSpec { profile: Profile::Wan, ..api.spec().await? }).await;
+    let change = async || {
+        api.apply(&ClusterSpec {
+            profile: Profile::Wan,
+            ..api.spec().await?
+        })
+        .await
+    };
     // The stall may have cost the leader.
     while change().await.is_err() {
         tokio::time::sleep(Duration::from_secs(1)).await;

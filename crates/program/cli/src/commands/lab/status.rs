@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
 use twinsite_drill::measure::holders::{FirewallState, HostAddressState};
 use twinsite_lab::lab::leftovers;
-use twinsite_lab::persistent_lab::{LabRequest, LabResponse, LabStatus, ProcessStatus, RegisteredLab};
+use twinsite_lab::persistent_lab::{
+    LabRequest, LabResponse, LabStatus, ProcessStatus, RegisteredLab,
+};
 
 /// `twinsite lab status`.
 pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
@@ -22,14 +24,17 @@ pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
     };
     match answer {
         LabResponse::Status(status) if arguments.json => {
-            let mut value = serde_json::to_value(&status).map_err(|error| CliError::Output(error.into()))?;
+            let mut value =
+                serde_json::to_value(&status).map_err(|error| CliError::Output(error.into()))?;
             value["state"] = Value::from("up");
             output::json(&value)?;
         }
         LabResponse::Status(status) => output::line(&text(&status))?,
         LabResponse::Refused(why) => return Err(CliError::Refused(why)),
         LabResponse::Done(_) => {
-            return Err(CliError::Refused("received an answer that does not match the request".to_owned()));
+            return Err(CliError::Refused(
+                "received an answer that does not match the request".to_owned(),
+            ));
         }
     }
     Ok(Exit::Done)
@@ -53,13 +58,21 @@ fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> 
             "lab {}: NO SUPERVISOR; its supervisor is gone, so its links carry no traffic",
             found.name
         ))?;
-        let numbers = processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+        let numbers = processes
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(" ");
         output::line(&format!(
             "leftovers: {} namespaces; processes: {}",
             namespaces.len(),
             or_none(&numbers)
         ))?;
-        output::line(&format!("logs: {}, {}", found.files().display(), found.log().display()))?;
+        output::line(&format!(
+            "logs: {}, {}",
+            found.files().display(),
+            found.log().display()
+        ))?;
     }
     Err(CliError::Unreachable(supervisor_gone_message(found)))
 }
@@ -68,7 +81,15 @@ fn text(status: &LabStatus) -> String {
     let began = SystemTime::UNIX_EPOCH + Duration::from_millis(status.began_unix_ms);
     let up = SystemTime::now().duration_since(began).unwrap_or_default();
     let up = humantime::format_duration(Duration::from_secs(up.as_secs()));
-    let mut hosts = output::table(&["HOST", "SITE", "ADDRESS", "NAMESPACE", "PROCESS", "PID", "STATE"]);
+    let mut hosts = output::table(&[
+        "HOST",
+        "SITE",
+        "ADDRESS",
+        "NAMESPACE",
+        "PROCESS",
+        "PID",
+        "STATE",
+    ]);
     for host in &status.hosts {
         let place = &host.place;
         let site = place.site.as_ref().map_or("-", |site| site.as_str());
@@ -77,10 +98,13 @@ fn text(status: &LabStatus) -> String {
             .then_some("CUT OFF")
             .into_iter()
             .chain(host.faults.iter().map(|fault| fault.as_str()));
-        let address = faults.fold(place.address.to_string(), |text, fault| format!("{text} {fault}"));
+        let address = faults.fold(place.address.to_string(), |text, fault| {
+            format!("{text} {fault}")
+        });
         let row = |process: Option<&ProcessStatus>| {
-            let pid =
-                process.and_then(|process| process.pid).map_or_else(|| "-".to_owned(), |pid| pid.to_string());
+            let pid = process
+                .and_then(|process| process.pid)
+                .map_or_else(|| "-".to_owned(), |pid| pid.to_string());
             [
                 place.name.clone(),
                 site.to_owned(),
@@ -88,25 +112,38 @@ fn text(status: &LabStatus) -> String {
                 place.namespace.clone(),
                 process.map_or_else(|| "-".to_owned(), |process| process.name.clone()),
                 pid,
-                process.map_or("-", |process| process.state.as_str()).to_owned(),
+                process
+                    .map_or("-", |process| process.state.as_str())
+                    .to_owned(),
             ]
         };
         let rows = host.processes.iter().map(|process| row(Some(process)));
-        let rows: Vec<_> = if host.processes.is_empty() { vec![row(None)] } else { rows.collect() };
+        let rows: Vec<_> = if host.processes.is_empty() {
+            vec![row(None)]
+        } else {
+            rows.collect()
+        };
         hosts.add_rows(rows);
     }
     let mut links = output::table(&["FROM", "TO", "LINK"]);
     for link in &status.links {
-        links.add_row([link.from.as_str(), link.to.as_str(), &link.shape().to_string()]);
+        links.add_row([
+            link.from.as_str(),
+            link.to.as_str(),
+            &link.shape().to_string(),
+        ]);
     }
-    let holders = status.hosts.iter().filter_map(|host| Some((host.place.name.as_str(), host.floating?)));
+    let holders = status
+        .hosts
+        .iter()
+        .filter_map(|host| Some((host.place.name.as_str(), host.floating?)));
     let holders = holders.filter(|(_, holding)| holding.present);
-    let holders: Vec<_> =
-        holders.map(|(name, holding)| format!("{name} ({})", format_holding(holding))).collect();
-    let ended = status
-        .links_ended
-        .as_ref()
-        .map_or_else(String::new, |why| format!("\nTHE LINKS CARRY NO TRAFFIC: {why}"));
+    let holders: Vec<_> = holders
+        .map(|(name, holding)| format!("{name} ({})", format_holding(holding)))
+        .collect();
+    let ended = status.links_ended.as_ref().map_or_else(String::new, |why| {
+        format!("\nTHE LINKS CARRY NO TRAFFIC: {why}")
+    });
     format!(
         "lab {name}: up for {up}, profile {profile}, supervisor process {pid}\n\
          floating address {floating}: configured on {holders}\n\
@@ -118,7 +155,11 @@ fn text(status: &LabStatus) -> String {
         profile = status.profile,
         pid = status.pid,
         floating = status.floating,
-        holders = if holders.is_empty() { "no host".to_owned() } else { holders.join(", ") },
+        holders = if holders.is_empty() {
+            "no host".to_owned()
+        } else {
+            holders.join(", ")
+        },
         directory = status.directory.display(),
         client = status.client_file.display(),
     )

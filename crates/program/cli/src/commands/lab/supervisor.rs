@@ -79,7 +79,11 @@ pub(super) struct LabDetails {
 impl LabDetails {
     /// Returns the welcome text with suggested commands.
     pub(super) fn introduction(&self) -> String {
-        let name = if self.name.as_str() == "lab" { String::new() } else { format!(" --name {}", self.name) };
+        let name = if self.name.as_str() == "lab" {
+            String::new()
+        } else {
+            format!(" --name {}", self.name)
+        };
         let [one, other] = [0, 1].map(|at| self.sites.get(at).map_or("SITE", SiteName::as_str));
         format!(
             "The lab `{lab}` is up and healthy: {what}.\n\n\
@@ -97,7 +101,10 @@ impl LabDetails {
              \x20 twinsite lab down{name}\n\n\
              The processes' folders and logs are in {directory}\n\
              (`twinsite` is {program}.)",
-            https = self.https.map(|at| format!(" and https://{at}")).unwrap_or_default(),
+            https = self
+                .https
+                .map(|at| format!(" and https://{at}"))
+                .unwrap_or_default(),
             console = self.console,
             lab = self.name,
             what = self.what,
@@ -122,7 +129,10 @@ enum StartupObserver {
 impl StartupObserver {
     fn new(arguments: &UpArguments) -> Self {
         if !arguments.detached {
-            return Self::Terminal { progress: ProgressLine::new(), json: arguments.json };
+            return Self::Terminal {
+                progress: ProgressLine::new(),
+                json: arguments.json,
+            };
         }
         let (leaves, left) = oneshot::channel();
         std::thread::spawn(move || {
@@ -154,7 +164,11 @@ impl StartupObserver {
             Self::Terminal { progress, json } => {
                 progress.end();
                 print(&ready, *json)?;
-                if *json { Ok(()) } else { output::line("Ctrl-C ends everything.") }
+                if *json {
+                    Ok(())
+                } else {
+                    output::line("Ctrl-C ends everything.")
+                }
             }
         }
     }
@@ -188,7 +202,16 @@ pub(super) fn print(ready: &LabDetails, json: bool) -> Result<(), CliError> {
     if !json {
         return output::line(&ready.introduction());
     }
-    let LabDetails { name, pid, floating, client_file, directory, clients, console, .. } = ready;
+    let LabDetails {
+        name,
+        pid,
+        floating,
+        client_file,
+        directory,
+        clients,
+        console,
+        ..
+    } = ready;
     output::json(&serde_json::json!({
         "name": name,
         "pid": pid,
@@ -206,9 +229,10 @@ pub(super) fn store(arguments: &UpArguments, launcher: &Launcher) -> Result<Stor
         return Ok(StoreChoice::Embedded);
     }
     match local_cluster::default_store(launcher) {
-        StoreChoice::Embedded if arguments.redis => {
-            Err(CliError::Usage(format!("--redis: {}", local_cluster::INSTALL_REDIS)))
-        }
+        StoreChoice::Embedded if arguments.redis => Err(CliError::Usage(format!(
+            "--redis: {}",
+            local_cluster::INSTALL_REDIS
+        ))),
         store => Ok(store),
     }
 }
@@ -222,19 +246,30 @@ pub(super) fn supervise(arguments: &UpArguments) -> Result<Exit, CliError> {
         None => MeetingProgram::Sample,
         Some(words) => {
             let folder = std::env::current_dir();
-            let folder =
-                folder.map_err(|source| CliError::System { what: "find the current folder", source })?;
-            MeetingProgram::Other { words: words.clone(), folder }
+            let folder = folder.map_err(|source| CliError::System {
+                what: "find the current folder",
+                source,
+            })?;
+            MeetingProgram::Other {
+                words: words.clone(),
+                folder,
+            }
         }
     };
     if arguments.detached {
         let detached = rustix::process::setsid().map_err(io::Error::from).map(drop);
         let detached = detached.and_then(|()| std::env::set_current_dir("/"));
-        detached.map_err(|source| CliError::System { what: "detach from the terminal", source })?;
+        detached.map_err(|source| CliError::System {
+            what: "detach from the terminal",
+            source,
+        })?;
     }
     let kept = run_lab(arguments, meeting, &mut listener);
     if let (Err(error), StartupObserver::Parent { .. }) = (&kept, &listener) {
-        send_to_parent(&StartupMessage::Failed { why: error.to_string(), code: error.code() });
+        send_to_parent(&StartupMessage::Failed {
+            why: error.to_string(),
+            code: error.code(),
+        });
     }
     kept
 }
@@ -245,14 +280,24 @@ fn run_lab(
     listener: &mut StartupObserver,
 ) -> Result<Exit, CliError> {
     let program = std::env::current_exe().map_err(CliError::Output)?;
-    let launcher = Launcher { meeting, ..Launcher::new(program) };
+    let launcher = Launcher {
+        meeting,
+        ..Launcher::new(program)
+    };
     if arguments.managed_redis && !launcher.has_redis() {
-        return Err(CliError::Usage(format!("--managed-redis: {}", local_cluster::INSTALL_REDIS)));
+        return Err(CliError::Usage(format!(
+            "--managed-redis: {}",
+            local_cluster::INSTALL_REDIS
+        )));
     }
     let shape = ClusterShape {
         nodes_per_site: arguments.nodes_per_site,
         instances_per_site: arguments.instances_per_site,
-        family: if arguments.ipv6 { Family::Ipv6 } else { Family::Ipv4 },
+        family: if arguments.ipv6 {
+            Family::Ipv6
+        } else {
+            Family::Ipv4
+        },
         announce: arguments.announce.into(),
         https: arguments.https,
         managed_redis: arguments.managed_redis,
@@ -267,16 +312,29 @@ fn run_lab(
         lab: None,
     };
     // Addresses in a lab do not depend on the loopback block.
-    let mut layout = Layout::on(NetworkMode::Lab, 0, options.profile, &options.shape, options.store.clone());
+    let mut layout = Layout::on(
+        NetworkMode::Lab,
+        0,
+        options.profile,
+        &options.shape,
+        options.store.clone(),
+    );
     layout.cluster = arguments.name.clone();
     let claim = LabRegistry::default().claim(&arguments.name, &layout)?;
     let console = console::bind(0)?;
     let lab = LabNetwork::up(&layout)?;
     // Applies to this thread and to all threads that the runtime starts.
     lab.enter()?;
-    let namespaces: Vec<_> = lab.hosts().iter().map(|host| host.namespace.clone()).collect();
-    let options =
-        ClusterOptions { directory: Some(claim.found().files()), lab: Some(Arc::clone(&lab)), ..options };
+    let namespaces: Vec<_> = lab
+        .hosts()
+        .iter()
+        .map(|host| host.namespace.clone())
+        .collect();
+    let options = ClusterOptions {
+        directory: Some(claim.found().files()),
+        lab: Some(Arc::clone(&lab)),
+        ..options
+    };
     let runtime = runtime()?;
     let ended = runtime.block_on(run_until_stopped(options, &claim, &lab, listener, console));
     runtime.shutdown_timeout(std::time::Duration::from_millis(200));
@@ -321,15 +379,20 @@ async fn run_until_stopped(
     };
     let mut supervisor = LabSupervisor::new(cluster, Arc::clone(lab), claim)?;
     let control = ControlSocket::listen(&found.control());
-    let mut control =
-        control.map_err(|source| CliError::System { what: "listen for `twinsite lab`", source })?;
+    let mut control = control.map_err(|source| CliError::System {
+        what: "listen for `twinsite lab`",
+        source,
+    })?;
     let layout = supervisor.layout();
     listener.ready(LabDetails {
         name: found.name.clone(),
         pid: std::process::id(),
         what: local_cluster::describe(layout),
         floating: layout.floating,
-        https: layout.https.as_ref().map(|_| SocketAddr::new(layout.floating.ip(), HTTPS_PORT)),
+        https: layout
+            .https
+            .as_ref()
+            .map(|_| SocketAddr::new(layout.floating.ip(), HTTPS_PORT)),
         console: console.url(),
         client_file: found.client_file(),
         directory: found.files(),

@@ -32,11 +32,16 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
     let log = LabRegistry::default().open_log(&arguments.name)?;
     let mut command = Command::new(program);
     command.args(std::env::args_os().skip(1)).arg("--detached");
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(log);
     crate::runtime::runtime()?.block_on(async {
         let supervisor = command.spawn();
-        let supervisor =
-            supervisor.map_err(|source| CliError::System { what: "start the lab's supervisor", source })?;
+        let supervisor = supervisor.map_err(|source| CliError::System {
+            what: "start the lab's supervisor",
+            source,
+        })?;
         wait(arguments, supervisor).await
     })
 }
@@ -46,7 +51,9 @@ async fn wait(arguments: &UpArguments, mut supervisor: Child) -> Result<Exit, Cl
     progress.hint("creating the network");
     // The supervisor aborts if this pipe closes before the lab is ready, however this process exits.
     let wanted = supervisor.stdin.take();
-    let Some(out) = supervisor.stdout.take() else { unreachable!("its output is a pipe") };
+    let Some(out) = supervisor.stdout.take() else {
+        unreachable!("its output is a pipe")
+    };
     let mut words = BufReader::new(out.take(WORDS_MAX)).lines();
     let mut interrupts = Interrupts::new();
     loop {
@@ -60,9 +67,14 @@ async fn wait(arguments: &UpArguments, mut supervisor: Child) -> Result<Exit, Cl
                 return Ok(Exit::Refused);
             }
         };
-        let word = line.ok().flatten().and_then(|line| serde_json::from_str(&line).ok());
+        let word = line
+            .ok()
+            .flatten()
+            .and_then(|line| serde_json::from_str(&line).ok());
         match word {
-            Some(StartupMessage::Waiting { stage, done, of }) => progress.starting(&stage, done, of),
+            Some(StartupMessage::Waiting { stage, done, of }) => {
+                progress.starting(&stage, done, of)
+            }
             Some(StartupMessage::Ready(ready)) => {
                 progress.end();
                 return supervisor::print(&ready, arguments.json).map(|()| Exit::Done);
@@ -85,7 +97,10 @@ async fn handle_unexpected_exit(
     arguments: &UpArguments,
     mut supervisor: Child,
 ) -> Result<CliError, CliError> {
-    let failed = |source| CliError::System { what: "stop the lab's supervisor", source };
+    let failed = |source| CliError::System {
+        what: "stop the lab's supervisor",
+        source,
+    };
     supervisor.start_kill().map_err(failed)?;
     let status = supervisor.wait().await.map_err(failed)?;
     let tail = match LabRegistry::default().find(&arguments.name) {
@@ -94,10 +109,18 @@ async fn handle_unexpected_exit(
         Ok(found) => {
             let log = std::fs::read(found.log()).unwrap_or_default();
             found.remove()?;
-            String::from_utf8_lossy(&log[log.len().saturating_sub(TAIL_BYTES)..]).trim_end().to_owned()
+            String::from_utf8_lossy(&log[log.len().saturating_sub(TAIL_BYTES)..])
+                .trim_end()
+                .to_owned()
         }
         Err(_) => String::new(),
     };
-    let tail = if tail.is_empty() { tail } else { format!("; end of its log:\n{tail}") };
-    Ok(CliError::Refused(format!("the lab's supervisor exited ({status}) before the lab was up{tail}")))
+    let tail = if tail.is_empty() {
+        tail
+    } else {
+        format!("; end of its log:\n{tail}")
+    };
+    Ok(CliError::Refused(format!(
+        "the lab's supervisor exited ({status}) before the lab was up{tail}"
+    )))
 }

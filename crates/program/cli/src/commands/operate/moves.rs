@@ -21,16 +21,30 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const FOLLOW_MAX: Duration = Duration::from_mins(10);
 
 /// `twinsite switchover` and `twinsite failover`.
-pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments, close: bool) -> Result<Exit, CliError> {
+pub(crate) async fn run(
+    kind: MoveKind,
+    arguments: &MoveArguments,
+    close: bool,
+) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     // An older node would ignore the field, and keep the connections.
-    if close && client.state().await?.state.is_some_and(|state| state.format < Format::EXCLUSIONS.0) {
+    if close
+        && client
+            .state()
+            .await?
+            .state
+            .is_some_and(|state| state.format < Format::EXCLUSIONS.0)
+    {
         return Err(CliError::Usage(
             "--close needs version 0.17.0 on every node; upgrade them, or use `twinsite failover`, which closes too".to_owned(),
         ));
     }
     let wanted = v1::Move {
-        floating_ip: arguments.ip.as_ref().map(ToString::to_string).unwrap_or_default(),
+        floating_ip: arguments
+            .ip
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
         to: destination(&client, arguments.to.as_deref()).await?,
         overrides: arguments.overrides.clone(),
         plan_only: arguments.plan,
@@ -40,7 +54,11 @@ pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments, close: bool) 
     if let Some(plan) = &begun.plan {
         return show_plan(plan, arguments.client.json, close);
     }
-    let MoveReceipt { operation: Some(operation), .. } = begun else {
+    let MoveReceipt {
+        operation: Some(operation),
+        ..
+    } = begun
+    else {
         if arguments.client.json {
             output::json(&json!({ "operation": null, "revision": begun.revision.0 }))?;
         } else {
@@ -52,7 +70,9 @@ pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments, close: bool) 
         if arguments.client.json {
             output::json(&json!({ "operation": operation.0 }))?;
         } else {
-            output::line(&format!("operation {operation} started; `twinsite events` shows its progress"))?;
+            output::line(&format!(
+                "operation {operation} started; `twinsite events` shows its progress"
+            ))?;
         }
         return Ok(Exit::Done);
     }
@@ -62,8 +82,17 @@ pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments, close: bool) 
 /// `twinsite abort`.
 pub(crate) async fn abort(arguments: &AbortArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let revision = client.abort(arguments.ip.as_ref().map(FloatingIpName::as_str), &arguments.reason).await?;
-    done(&arguments.client, revision, "the move is aborted; `twinsite events` shows its last step")
+    let revision = client
+        .abort(
+            arguments.ip.as_ref().map(FloatingIpName::as_str),
+            &arguments.reason,
+        )
+        .await?;
+    done(
+        &arguments.client,
+        revision,
+        "the move is aborted; `twinsite events` shows its last step",
+    )
 }
 
 /// Resolves a name to a node or a site.
@@ -76,8 +105,11 @@ async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, Cl
     if state.nodes.iter().any(|node| node.site == to) {
         return Ok(Some(To::Site(to.to_string())));
     }
-    let mut known: Vec<_> =
-        state.nodes.iter().flat_map(|node| [node.site.as_str(), node.name.as_str()]).collect();
+    let mut known: Vec<_> = state
+        .nodes
+        .iter()
+        .flat_map(|node| [node.site.as_str(), node.name.as_str()])
+        .collect();
     known.sort_unstable();
     known.dedup();
     Err(CliError::Usage(format!(
@@ -93,7 +125,11 @@ async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, Cl
     } else {
         output::line(&operation_text(&operation))?;
     }
-    Ok(if operation.outcome() == v1::Outcome::Verified { Exit::Done } else { Exit::Refused })
+    Ok(if operation.outcome() == v1::Outcome::Verified {
+        Exit::Done
+    } else {
+        Exit::Refused
+    })
 }
 
 /// Follows a move until it ends, even if nodes fail meanwhile.
@@ -106,9 +142,16 @@ pub(super) async fn ended(
     let mut printed_steps = 0;
     loop {
         match client.operation(id).await {
-            Ok(operation) if operation.outcome() != v1::Outcome::Unspecified => return Ok(operation),
+            Ok(operation) if operation.outcome() != v1::Outcome::Unspecified => {
+                return Ok(operation);
+            }
             Ok(operation) => {
-                for step in operation.steps.iter().skip(printed_steps).filter(|_| shows_steps) {
+                for step in operation
+                    .steps
+                    .iter()
+                    .skip(printed_steps)
+                    .filter(|_| shows_steps)
+                {
                     anstream::eprintln!("{} ...", format::step(step.step()));
                 }
                 printed_steps = operation.steps.len();
@@ -117,7 +160,8 @@ pub(super) async fn ended(
             Err(error) => return Err(error.into()),
         }
         if Instant::now() >= deadline {
-            let problem = format!("operation {id} is still running; `twinsite events` shows its progress");
+            let problem =
+                format!("operation {id} is still running; `twinsite events` shows its progress");
             return Err(CliError::Unreachable(problem));
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -152,7 +196,10 @@ fn show_plan(plan: &v1::Plan, json: bool, close: bool) -> Result<Exit, CliError>
         }))?;
     } else {
         output::line(&plan_text(plan))?;
-        let carried = plan.carried_connections.iter().filter(|(node, _)| close && **node != plan.target_name);
+        let carried = plan
+            .carried_connections
+            .iter()
+            .filter(|(node, _)| close && **node != plan.target_name);
         if let count @ 1.. = carried.map(|(_, count)| u64::from(*count)).sum::<u64>() {
             output::line(&format!(
                 "  close     up to {count} of those kept connections would reconnect too"
@@ -173,7 +220,13 @@ const FORWARDED_CALL_EFFECT: &str =
     "  calls     sound and picture stop for 1 to 5 s, because their media is forwarded";
 
 pub(crate) fn plan_text(plan: &v1::Plan) -> String {
-    let or_nobody = |name: &str| if name.is_empty() { "nobody".to_owned() } else { name.to_owned() };
+    let or_nobody = |name: &str| {
+        if name.is_empty() {
+            "nobody".to_owned()
+        } else {
+            name.to_owned()
+        }
+    };
     let mut lines = vec![format!(
         "{} of {}: {} -> {} (a plan: nothing is done)",
         format::kind(plan.kind()),
@@ -191,7 +244,10 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
             (false, true) => "OVERRIDDEN",
             (false, false) => "FAILS",
         };
-        lines.push(format!("  rule      {:<22}{mark:<11}{}", rule.rule, rule.detail));
+        lines.push(format!(
+            "  rule      {:<22}{mark:<11}{}",
+            rule.rule, rule.detail
+        ));
     }
     lines.push(format!(
         "  outage    about {} ms for new connections ({})",
@@ -199,10 +255,21 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
         twinsite_api::view::prediction_basis(plan.predicted_from_moves)
     ));
     if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
-        lines.extend(effects_on_people(plan, rooms, tunnels.saturating_add(plan.streams)));
+        lines.extend(effects_on_people(
+            plan,
+            rooms,
+            tunnels.saturating_add(plan.streams),
+        ));
     }
-    for (node, count) in plan.carried_connections.iter().collect::<std::collections::BTreeMap<_, _>>() {
-        lines.push(format!("  kept      {node} {}", twinsite_api::view::carrying(*count)));
+    for (node, count) in plan
+        .carried_connections
+        .iter()
+        .collect::<std::collections::BTreeMap<_, _>>()
+    {
+        lines.push(format!(
+            "  kept      {node} {}",
+            twinsite_api::view::carrying(*count)
+        ));
     }
     if !plan.refusal.is_empty() {
         lines.push(format!("  REFUSED   {}", plan.refusal));
@@ -211,7 +278,11 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
 }
 
 fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<String> {
-    let places = if rooms > 0 { format!(" in {rooms} rooms") } else { String::new() };
+    let places = if rooms > 0 {
+        format!(" in {rooms} rooms")
+    } else {
+        String::new()
+    };
     let (mut lines, stranded) = (Vec::new(), plan.stranded_tunnels);
     if plan.keeps_connections {
         let (kept, owner) = (connections.saturating_sub(stranded), &plan.from_name);
@@ -226,13 +297,22 @@ fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<Strin
             lines.push(FORWARDED_CALL_EFFECT.to_owned());
         }
     } else if plan.failed_relays.is_empty() {
-        lines.push(format!("  people    {connections} connections{places} would reconnect"));
+        lines.push(format!(
+            "  people    {connections} connections{places} would reconnect"
+        ));
     } else {
         let failed = plan.failed_relays.join(" and ");
         lines.push(format!("  people    {connections} connections{places} would reconnect, unless the relay of {failed} works again"));
-        lines.push("            they would first stall for about 5 s; `--close` avoids that".to_owned());
+        lines.push(
+            "            they would first stall for about 5 s; `--close` avoids that".to_owned(),
+        );
     }
     let reconnects_calls = rooms > 0 && (stranded > 0 || !plan.keeps_connections);
-    lines.extend(CALL_EFFECTS.iter().filter(|_| reconnects_calls).map(ToString::to_string));
+    lines.extend(
+        CALL_EFFECTS
+            .iter()
+            .filter(|_| reconnects_calls)
+            .map(ToString::to_string),
+    );
     lines
 }

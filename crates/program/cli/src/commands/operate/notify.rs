@@ -48,17 +48,32 @@ pub struct NotifyArguments {
 pub fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
     let NotifyCommand::Test(arguments) = command;
     if arguments.all || (arguments.config == Path::new(NODE_FILE) && !arguments.config.exists()) {
-        let client = ClientArguments { client: arguments.client.clone(), json: false };
+        let client = ClientArguments {
+            client: arguments.client.clone(),
+            json: false,
+        };
         return at_cluster(&client, test_all_hosts(&client));
     }
     block_on(test_this_host(arguments))
 }
 
 async fn test_all_hosts(arguments: &ClientArguments) -> Result<Exit, CliError> {
-    let request = v1::CheckHostsRequest { test_notifications: true, ..v1::CheckHostsRequest::default() };
-    let hosts = connect(arguments)?.check_hosts(request, TIMEOUT).await?.hosts;
+    let request = v1::CheckHostsRequest {
+        test_notifications: true,
+        ..v1::CheckHostsRequest::default()
+    };
+    let hosts = connect(arguments)?
+        .check_hosts(request, TIMEOUT)
+        .await?
+        .hosts;
     let mut exit = Exit::Done;
-    for v1::HostCheck { node_name, error, deliveries, .. } in &hosts {
+    for v1::HostCheck {
+        node_name,
+        error,
+        deliveries,
+        ..
+    } in &hosts
+    {
         if deliveries.is_empty() || deliveries.iter().any(|delivery| !delivery.error.is_empty()) {
             exit = Exit::Refused;
         }
@@ -92,7 +107,8 @@ async fn test_this_host(arguments: &NotifyArguments) -> Result<Exit, CliError> {
             arguments.config.display()
         )));
     }
-    let message = twinsite_node::tasks::test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
+    let message =
+        twinsite_node::tasks::test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
     let mut exit = Exit::Done;
     let mut print_result = |whom: &str, result: Result<(), String>| {
         if result.is_err() {
@@ -104,11 +120,22 @@ async fn test_this_host(arguments: &NotifyArguments) -> Result<Exit, CliError> {
         })
     };
     for target in targets {
-        print_result(&target.name(), target.deliver(&message).await.map_err(|error| error.to_string()))?;
+        print_result(
+            &target.name(),
+            target
+                .deliver(&message)
+                .await
+                .map_err(|error| error.to_string()),
+        )?;
     }
     if let Some(heartbeat) = heartbeat {
         let name = format!("the heartbeat monitor in {}", heartbeat.url_file.display());
-        print_result(&name, send_heartbeat(heartbeat).await.map_err(|error| error.to_string()))?;
+        print_result(
+            &name,
+            send_heartbeat(heartbeat)
+                .await
+                .map_err(|error| error.to_string()),
+        )?;
     }
     Ok(exit)
 }

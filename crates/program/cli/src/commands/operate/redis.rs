@@ -24,14 +24,24 @@ async fn switch(arguments: &RedisSwitchArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let node = node_id(&client, &arguments.node).await?;
     let revision = client.switch_redis(node, &arguments.reason).await?;
-    done(&arguments.client, revision, &format!("the Redis beside {} becomes primary", arguments.node))
+    done(
+        &arguments.client,
+        revision,
+        &format!("the Redis beside {} becomes primary", arguments.node),
+    )
 }
 
 async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
-    let (answer, exit) = read(&connect(&arguments.client)?, async |client| client.state().await).await?;
+    let (answer, exit) = read(&connect(&arguments.client)?, async |client| {
+        client.state().await
+    })
+    .await?;
     let state = answer.state.unwrap_or_default();
-    let v1::ClusterHealth { redis: servers, redis_problems: problems, .. } =
-        answer.health.unwrap_or_default();
+    let v1::ClusterHealth {
+        redis: servers,
+        redis_problems: problems,
+        ..
+    } = answer.health.unwrap_or_default();
     let Some(redis) = &state.redis else {
         return Err(CliError::Usage(
             "this cluster manages no Redis: there is no [[redis.server]]; add it to cluster.toml, and run `twinsite apply`".to_owned(),
@@ -52,7 +62,11 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
 /// Formats the primary, the servers and the past changes.
 pub(crate) fn text(redis: &v1::Redis, servers: &[v1::RedisServer], problems: &[String]) -> String {
     let mut lines = vec![summary(redis, problems)];
-    lines.extend(warnings(servers).iter().map(|warning| format!("  WARNING    {warning}")));
+    lines.extend(
+        warnings(servers)
+            .iter()
+            .map(|warning| format!("  WARNING    {warning}")),
+    );
     if !servers.is_empty() {
         lines.push(servers_text(servers));
     }
@@ -60,7 +74,10 @@ pub(crate) fn text(redis: &v1::Redis, servers: &[v1::RedisServer], problems: &[S
         let mut table = output::table(&["WHEN", "FROM", "TO", "TOOK", "MAY LACK", "WHY"]);
         for change in &redis.moves {
             let took = change.ended_ms.saturating_sub(change.began_ms);
-            let loss = change.loss.as_ref().map(|loss| redis_loss(loss).to_string());
+            let loss = change
+                .loss
+                .as_ref()
+                .map(|loss| redis_loss(loss).to_string());
             table.add_row([
                 format::time(change.began_ms),
                 change.from.clone(),
@@ -78,9 +95,14 @@ pub(crate) fn text(redis: &v1::Redis, servers: &[v1::RedisServer], problems: &[S
 /// Returns one line for each fault of a server that responds, and one if the versions differ.
 fn warnings(servers: &[v1::RedisServer]) -> Vec<String> {
     let faults = servers.iter().flat_map(|server| {
-        server.impairments.iter().map(|why| format!("the Redis beside {}: {why}", server.node_name))
+        server
+            .impairments
+            .iter()
+            .map(|why| format!("the Redis beside {}: {why}", server.node_name))
     });
-    let versions = servers.iter().map(|server| (server.node_name.as_str(), server.version.as_str()));
+    let versions = servers
+        .iter()
+        .map(|server| (server.node_name.as_str(), server.version.as_str()));
     faults.chain(version_warning(versions)).collect()
 }
 
@@ -95,13 +117,21 @@ fn servers_text(servers: &[v1::RedisServer]) -> String {
             (false, false) => "replica, NOT CONNECTED",
         };
         // Whole seconds, rounded up. The primary contacts a replica once per second.
-        let silence = server.silence_ms.filter(|silence| *silence > 2_000).map(|silence| silence / 1_000);
+        let silence = server
+            .silence_ms
+            .filter(|silence| *silence > 2_000)
+            .map(|silence| silence / 1_000);
         let behind = match (server.behind_bytes, silence) {
             (None, _) => "-".to_owned(),
             (Some(bytes), None) => format!("{bytes} bytes"),
             (Some(bytes), Some(seconds)) => format!("{bytes} bytes, {seconds} s"),
         };
-        table.add_row([server.node_name.clone(), is.to_owned(), behind, server.keys.to_string()]);
+        table.add_row([
+            server.node_name.clone(),
+            is.to_owned(),
+            behind,
+            server.keys.to_string(),
+        ]);
     }
     table.to_string()
 }
@@ -121,7 +151,9 @@ fn server_json(server: &v1::RedisServer) -> Value {
 
 /// Formats the primary, and one line for each unusable server.
 pub(crate) fn summary(redis: &v1::Redis, problems: &[String]) -> String {
-    let problems = problems.iter().map(|problem| format!("\n  UNUSABLE   {problem}"));
+    let problems = problems
+        .iter()
+        .map(|problem| format!("\n  UNUSABLE   {problem}"));
     std::iter::once(line(redis)).chain(problems).collect()
 }
 
@@ -130,8 +162,15 @@ fn line(redis: &v1::Redis) -> String {
     let primary = redis.primary.as_ref().map_or_else(
         || "no Redis is primary yet".to_owned(),
         |primary| {
-            let pair = if primary.paired { "with a replica" } else { "ALONE" };
-            let (token, since) = (format::token(primary.token.as_ref()), format::ago(primary.since_ms));
+            let pair = if primary.paired {
+                "with a replica"
+            } else {
+                "ALONE"
+            };
+            let (token, since) = (
+                format::token(primary.token.as_ref()),
+                format::ago(primary.since_ms),
+            );
             format!(
                 "primary on {} at {}, {pair} (token {token}, for {since})",
                 primary.node_name, primary.site

@@ -30,8 +30,8 @@ pub(crate) async fn set_drains(
 ) -> Result<Option<Revision>, CliError> {
     let mut revision = None;
     for upstream in upstreams {
-        let name =
-            UpstreamName::new(upstream.name.as_str()).map_err(|why| CliError::Usage(why.to_string()))?;
+        let name = UpstreamName::new(upstream.name.as_str())
+            .map_err(|why| CliError::Usage(why.to_string()))?;
         revision = Some(client.set_drain(&name, timeout.is_some(), timeout).await?);
     }
     Ok(revision)
@@ -42,12 +42,23 @@ async fn stay(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let client = connect(arguments)?;
     let answer = client.state().await?;
     let upstreams = answer.state.unwrap_or_default().upstreams;
-    let draining: Vec<_> = upstreams.iter().filter(|upstream| upstream.drain.is_some()).collect();
-    let revision = set_drains(&client, &draining, None).await?.unwrap_or(Revision(answer.revision));
-    let names: Vec<_> = draining.iter().map(|upstream| upstream.name.as_str()).collect();
+    let draining: Vec<_> = upstreams
+        .iter()
+        .filter(|upstream| upstream.drain.is_some())
+        .collect();
+    let revision = set_drains(&client, &draining, None)
+        .await?
+        .unwrap_or(Revision(answer.revision));
+    let names: Vec<_> = draining
+        .iter()
+        .map(|upstream| upstream.name.as_str())
+        .collect();
     let text = match names[..] {
         [] => "no instance drains: every instance takes new rooms".to_owned(),
-        _ => format!("{} take new rooms again; moved rooms are not moved back", names.join(", ")),
+        _ => format!(
+            "{} take new rooms again; moved rooms are not moved back",
+            names.join(", ")
+        ),
     };
     done(arguments, revision, &text)
 }
@@ -55,7 +66,10 @@ async fn stay(arguments: &ClientArguments) -> Result<Exit, CliError> {
 async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let client = connect(arguments)?;
     let (pins, nodes) = (client.pins().await?, client.connections().await?);
-    let key = |room: &[u8]| room.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+    let key = |room: &[u8]| {
+        room.iter()
+            .fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
+    };
     if arguments.json {
         let rooms = pins.iter().map(|pin| {
             let token = format::token(pin.token.as_ref());
@@ -67,8 +81,11 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
             })
         });
         let nodes = nodes.iter().map(|node| {
-            let upstreams: BTreeMap<_, _> =
-                node.upstreams.iter().map(|upstream| (&upstream.upstream, upstream.connections)).collect();
+            let upstreams: BTreeMap<_, _> = node
+                .upstreams
+                .iter()
+                .map(|upstream| (&upstream.upstream, upstream.connections))
+                .collect();
             json!({ "node": node.node_name, "rooms": node.rooms, "connections": upstreams })
         });
         let (rooms, nodes): (Vec<_>, Vec<_>) = (rooms.collect(), nodes.collect());
@@ -84,11 +101,19 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
         *connections_to.entry(&upstream.upstream).or_default() += upstream.connections;
     }
     let mut table = output::table(&["UPSTREAM", "ROOMS", "CONNECTIONS"]);
-    let names: BTreeSet<_> = rooms_at.keys().chain(connections_to.keys()).copied().collect();
+    let names: BTreeSet<_> = rooms_at
+        .keys()
+        .chain(connections_to.keys())
+        .copied()
+        .collect();
     for name in names {
-        let count = |counts: &BTreeMap<&str, u32>| counts.get(name).copied().unwrap_or(0).to_string();
+        let count =
+            |counts: &BTreeMap<&str, u32>| counts.get(name).copied().unwrap_or(0).to_string();
         table.add_row([name.to_owned(), count(&rooms_at), count(&connections_to)]);
     }
-    output::line(&format!("{} rooms are known (by hash; names are never stored)\n\n{table}", pins.len()))?;
+    output::line(&format!(
+        "{} rooms are known (by hash; names are never stored)\n\n{table}",
+        pins.len()
+    ))?;
     Ok(Exit::Done)
 }

@@ -43,13 +43,21 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
         output::json(&outcome.json())?;
     } else {
         let text = outcome.text(&arguments.to);
-        output::line(&format!("{text}\nno other site takes new rooms until `twinsite sessions stay`"))?;
+        output::line(&format!(
+            "{text}\nno other site takes new rooms until `twinsite sessions stay`"
+        ))?;
     }
-    Ok(if outcome.left == 0 { Exit::Done } else { Exit::Refused })
+    Ok(if outcome.left == 0 {
+        Exit::Done
+    } else {
+        Exit::Refused
+    })
 }
 
 /// Drains the instances of the other sites, and moves the rooms that do not end in time.
-pub(super) async fn evacuate(arguments: &SessionsMoveArguments) -> Result<EvacuationSummary, CliError> {
+pub(super) async fn evacuate(
+    arguments: &SessionsMoveArguments,
+) -> Result<EvacuationSummary, CliError> {
     let client = connect(&arguments.client)?;
     let state = client.state().await?.state.unwrap_or_default();
     let (there, leaving): (Vec<_>, Vec<_>) = state
@@ -59,17 +67,37 @@ pub(super) async fn evacuate(arguments: &SessionsMoveArguments) -> Result<Evacua
         .partition(|upstream| upstream.site == arguments.to.as_str());
     let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
     let spec: Option<ClusterSpec> = spec::stored_from_json(state.spec_json.as_bytes()).ok();
-    let healthy = there.iter().filter(is_well).map(|upstream| upstream.name.clone());
-    let targets: Vec<_> = healthy.filter(|name| share_rooms(spec.as_ref(), [name, name])).collect();
+    let healthy = there
+        .iter()
+        .filter(is_well)
+        .map(|upstream| upstream.name.clone());
+    let targets: Vec<_> = healthy
+        .filter(|name| share_rooms(spec.as_ref(), [name, name]))
+        .collect();
     if targets.is_empty() {
-        let why =
-            format!("--to {}: the site has no healthy meeting instance that accepts rooms", arguments.to);
+        let why = format!(
+            "--to {}: the site has no healthy meeting instance that accepts rooms",
+            arguments.to
+        );
         return Err(CliError::Usage(why));
     }
-    let taking: Vec<_> = leaving.iter().copied().filter(|upstream| upstream.drain.is_none()).collect();
+    let taking: Vec<_> = leaving
+        .iter()
+        .copied()
+        .filter(|upstream| upstream.drain.is_none())
+        .collect();
     set_drains(&client, &taking, Some(arguments.within.0)).await?;
-    let leaving = leaving.into_iter().map(|upstream| upstream.name.clone()).collect();
-    let mut evacuation = Evacuation { client, spec, leaving, targets, progress: ProgressLine::new() };
+    let leaving = leaving
+        .into_iter()
+        .map(|upstream| upstream.name.clone())
+        .collect();
+    let mut evacuation = Evacuation {
+        client,
+        spec,
+        leaving,
+        targets,
+        progress: ProgressLine::new(),
+    };
     let outcome = evacuation.execute(arguments).await?;
     evacuation.progress.end();
     Ok(outcome)
@@ -77,14 +105,27 @@ pub(super) async fn evacuate(arguments: &SessionsMoveArguments) -> Result<Evacua
 
 impl EvacuationSummary {
     pub(super) fn json(&self) -> serde_json::Value {
-        let Self { ended, moved, lost, left, people } = self;
+        let Self {
+            ended,
+            moved,
+            lost,
+            left,
+            people,
+        } = self;
         json!({ "ended": ended, "moved": moved, "lost": lost, "left": left, "people_moved": people })
     }
 
     pub(super) fn text(&self, to: &SiteName) -> String {
-        let Self { ended, moved, lost, left, people } = self;
-        let mut text =
-            format!("{ended} rooms ended normally; {moved} were moved to {to}, with {people} participants");
+        let Self {
+            ended,
+            moved,
+            lost,
+            left,
+            people,
+        } = self;
+        let mut text = format!(
+            "{ended} rooms ended normally; {moved} were moved to {to}, with {people} participants"
+        );
         if *lost > 0 {
             text += &format!(
                 "; in {lost} of the rooms, no participant reconnected within {} s",
@@ -100,12 +141,18 @@ impl EvacuationSummary {
 
 /// Whether one route places rooms on both upstreams. Other upstreams may run another component of the service.
 fn share_rooms(spec: Option<&ClusterSpec>, upstreams: [&str; 2]) -> bool {
-    let Some(spec) = spec.filter(|spec| spec.routes.iter().any(RouteSpec::has_rooms)) else { return true };
-    let is_member = |member: &UpstreamName, name| spec.upstream(member).is_some_and(|it| it.stands_for(name));
-    spec.routes.iter().filter(|route| route.has_rooms()).any(|route| {
-        let has = |name| route.upstreams.iter().any(|member| is_member(member, name));
-        route.upstreams.is_empty() || upstreams.into_iter().all(has)
-    })
+    let Some(spec) = spec.filter(|spec| spec.routes.iter().any(RouteSpec::has_rooms)) else {
+        return true;
+    };
+    let is_member =
+        |member: &UpstreamName, name| spec.upstream(member).is_some_and(|it| it.stands_for(name));
+    spec.routes
+        .iter()
+        .filter(|route| route.has_rooms())
+        .any(|route| {
+            let has = |name| route.upstreams.iter().any(|member| is_member(member, name));
+            route.upstreams.is_empty() || upstreams.into_iter().all(has)
+        })
 }
 
 struct Evacuation {
@@ -118,11 +165,17 @@ struct Evacuation {
 }
 
 impl Evacuation {
-    async fn execute(&mut self, arguments: &SessionsMoveArguments) -> Result<EvacuationSummary, CliError> {
+    async fn execute(
+        &mut self,
+        arguments: &SessionsMoveArguments,
+    ) -> Result<EvacuationSummary, CliError> {
         let seen = self.wait_until_empty(arguments.within.0).await?;
         let rest = self.occupied().await?;
         let ended = seen.iter().filter(|room| !rest.contains_key(*room)).count();
-        let mut outcome = EvacuationSummary { ended, ..EvacuationSummary::default() };
+        let mut outcome = EvacuationSummary {
+            ended,
+            ..EvacuationSummary::default()
+        };
         let moved = self.move_all(&rest, arguments, &mut outcome).await?;
         self.wait_until_back(moved, &mut outcome).await?;
         Ok(outcome)
@@ -131,12 +184,18 @@ impl Evacuation {
     /// Returns the occupied rooms on the draining instances, with their instance and participant count.
     async fn occupied(&self) -> Result<BTreeMap<RoomKeyBytes, (String, u32)>, ApiError> {
         let pins = self.client.pins().await?.into_iter();
-        let concerned = pins.filter(|pin| pin.participants > 0 && self.leaving.contains(&pin.upstream));
-        Ok(concerned.map(|pin| (pin.room, (pin.upstream, pin.participants))).collect())
+        let concerned =
+            pins.filter(|pin| pin.participants > 0 && self.leaving.contains(&pin.upstream));
+        Ok(concerned
+            .map(|pin| (pin.room, (pin.upstream, pin.participants)))
+            .collect())
     }
 
     /// Waits for the meetings to end. Returns every room that was seen.
-    async fn wait_until_empty(&self, timeout: Duration) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
+    async fn wait_until_empty(
+        &self,
+        timeout: Duration,
+    ) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
         let deadline = Instant::now() + timeout;
         let (mut seen, mut room_count) = (BTreeSet::new(), usize::MAX);
         loop {
@@ -173,7 +232,8 @@ impl Evacuation {
         arguments: &SessionsMoveArguments,
         outcome: &mut EvacuationSummary,
     ) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
-        let mut load: BTreeMap<&str, u32> = self.targets.iter().map(|name| (name.as_str(), 0)).collect();
+        let mut load: BTreeMap<&str, u32> =
+            self.targets.iter().map(|name| (name.as_str(), 0)).collect();
         for pin in self.client.pins().await? {
             if let Some(people) = load.get_mut(pin.upstream.as_str()) {
                 *people += pin.participants;
@@ -181,12 +241,18 @@ impl Evacuation {
         }
         let mut moved = BTreeSet::new();
         for (number, (room, (from, people))) in rest.iter().enumerate() {
-            let fitting = load.iter().filter(|(to, _)| share_rooms(self.spec.as_ref(), [from, to]));
-            let Some(to) = fitting.min_by_key(|(_, people)| **people).map(|(name, _)| *name) else {
+            let fitting = load
+                .iter()
+                .filter(|(to, _)| share_rooms(self.spec.as_ref(), [from, to]));
+            let Some(to) = fitting
+                .min_by_key(|(_, people)| **people)
+                .map(|(name, _)| *name)
+            else {
                 outcome.left += 1;
                 continue;
             };
-            self.progress.hint(&format!("moving room {} of {}", number + 1, rest.len()));
+            self.progress
+                .hint(&format!("moving room {} of {}", number + 1, rest.len()));
             match self.client.move_room(room, from, to).await {
                 Ok(_) => {
                     *load.entry(to).or_default() += people;
@@ -214,8 +280,10 @@ impl Evacuation {
         let all = moved.len();
         let mut away = moved;
         while !away.is_empty() && Instant::now() < deadline {
-            self.progress
-                .hint(&format!("participants have reconnected in {} of {all} rooms", all - away.len()));
+            self.progress.hint(&format!(
+                "participants have reconnected in {} of {all} rooms",
+                all - away.len()
+            ));
             for pin in self.client.pins().await? {
                 if pin.participants > 0 && !self.leaving.contains(&pin.upstream) {
                     away.remove(&pin.room);
@@ -234,15 +302,20 @@ mod tests {
 
     #[test]
     fn a_room_moves_only_to_an_upstream_of_its_route() {
-        let mut spec =
-            spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml")).unwrap();
+        let mut spec = spec::from_toml(include_str!(
+            "../../../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
         let [fixed, dynamic, other] = [0, 1, 2].map(|index| spec.upstreams[index].name.clone());
         assert!(share_rooms(Some(&spec), [fixed.as_str(), other.as_str()]));
         spec.upstreams[1].dynamic = true;
         for route in &mut spec.routes {
             route.upstreams = vec![fixed.clone(), dynamic.clone()];
         }
-        assert!(share_rooms(Some(&spec), [fixed.as_str(), &format!("{dynamic}-10-1-0-7")]));
+        assert!(share_rooms(
+            Some(&spec),
+            [fixed.as_str(), &format!("{dynamic}-10-1-0-7")]
+        ));
         assert!(!share_rooms(Some(&spec), [fixed.as_str(), other.as_str()]));
     }
 }

@@ -13,11 +13,15 @@ use serde_json::Value;
 pub(crate) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError> {
     match command {
         UpstreamCommand::List(arguments) => {
-            let (answer, exit) =
-                read(&connect(&arguments.client)?, async |client| client.state().await).await?;
+            let (answer, exit) = read(&connect(&arguments.client)?, async |client| {
+                client.state().await
+            })
+            .await?;
             let state = answer.state.unwrap_or_default();
             if arguments.client.json {
-                output::json(&Value::Array(state.upstreams.iter().map(upstream_json).collect()))?;
+                output::json(&Value::Array(
+                    state.upstreams.iter().map(upstream_json).collect(),
+                ))?;
             } else {
                 output::line(&upstreams_text(&state))?;
             }
@@ -31,7 +35,9 @@ pub(crate) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError
 async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let timeout = arguments.deadline.map(|deadline| deadline.0);
-    let revision = client.set_drain(&arguments.upstream, draining, timeout).await?;
+    let revision = client
+        .set_drain(&arguments.upstream, draining, timeout)
+        .await?;
     let text = if draining {
         format!(
             "{} drains: it keeps its present clients, and new ones go to other upstreams",

@@ -25,12 +25,18 @@ const REDIS_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(arguments: &SwitchoverArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.common.client)?;
-    let spec = spec::stored_from_json(state(&client).await?.spec_json.as_bytes()).map_err(|error| {
-        CliError::Refused(format!(
-            "this program cannot read the cluster's specification ({error}); upgrade it"
-        ))
-    })?;
-    let mut steps = Steps { client, spec: &spec, arguments, done: Vec::new() };
+    let spec =
+        spec::stored_from_json(state(&client).await?.spec_json.as_bytes()).map_err(|error| {
+            CliError::Refused(format!(
+                "this program cannot read the cluster's specification ({error}); upgrade it"
+            ))
+        })?;
+    let mut steps = Steps {
+        client,
+        spec: &spec,
+        arguments,
+        done: Vec::new(),
+    };
     let last_line = if let Some(to) = &arguments.common.to {
         steps.empty(serving_site(&spec, to)?).await?;
         format!("only {to} serves; `twinsite switchover --return` undoes that")
@@ -51,10 +57,18 @@ async fn state(client: &Client) -> Result<v1::State, CliError> {
 }
 
 fn serving_site<'s>(spec: &'s ClusterSpec, name: &str) -> Result<&'s SiteName, CliError> {
-    let sites = || spec.sites.iter().filter(|site| !site.witness).map(|site| &site.name);
+    let sites = || {
+        spec.sites
+            .iter()
+            .filter(|site| !site.witness)
+            .map(|site| &site.name)
+    };
     sites().find(|site| site.as_str() == name).ok_or_else(|| {
         let known: Vec<_> = sites().map(SiteName::as_str).collect();
-        CliError::Usage(format!("--to {name}: --empty needs the site that stays: {}", known.join(" or ")))
+        CliError::Usage(format!(
+            "--to {name}: --empty needs the site that stays: {}",
+            known.join(" or ")
+        ))
     })
 }
 
@@ -69,8 +83,10 @@ struct Steps<'a> {
 impl Steps<'_> {
     async fn empty(&mut self, to: &SiteName) -> Result<(), CliError> {
         let spec = self.spec;
-        let (moving, closing): (Vec<_>, Vec<_>) =
-            spec.floating_ips.iter().partition(|ip| spec.owner_sites(ip).contains(&to));
+        let (moving, closing): (Vec<_>, Vec<_>) = spec
+            .floating_ips
+            .iter()
+            .partition(|ip| spec.owner_sites(ip).contains(&to));
         if let Some(ip) = closing.iter().find(|ip| !spec.may_close(ip)) {
             return Err(CliError::Refused(format!(
                 "{to} may not own {}, and that address cannot close; nothing was changed. Add {to} to its `sites`",
@@ -80,7 +96,10 @@ impl Steps<'_> {
         let leaving = self.leaving_upstreams(to).await?;
         // The participants of a moved room should return through the site that stays. But a call whose media goes to
         // the address would not outlast its move.
-        let moves_media = spec.sites.iter().any(|site| site.announce == AnnounceMode::Floating);
+        let moves_media = spec
+            .sites
+            .iter()
+            .any(|site| site.announce == AnnounceMode::Floating);
         if moves_media {
             self.empty_upstreams(to, &leaving).await?;
         }
@@ -94,15 +113,30 @@ impl Steps<'_> {
             self.empty_upstreams(to, &leaving).await?;
         }
         for ip in closing {
-            self.client.set_entrance(ip.name.as_str(), false, "its site is emptied for maintenance").await?;
-            self.note(&format!("{} is closed", ip.name), json!({ "closed": ip.name }))?;
+            self.client
+                .set_entrance(
+                    ip.name.as_str(),
+                    false,
+                    "its site is emptied for maintenance",
+                )
+                .await?;
+            self.note(
+                &format!("{} is closed", ip.name),
+                json!({ "closed": ip.name }),
+            )?;
         }
         self.move_redis(to).await?;
-        let leaves = |member: &&v1::Member| spec.node(NodeId(member.id)).is_some_and(|node| node.site != *to);
+        let leaves = |member: &&v1::Member| {
+            spec.node(NodeId(member.id))
+                .is_some_and(|node| node.site != *to)
+        };
         for member in self.client.judged_members().await?.iter().filter(leaves) {
             if let Some(count) = member.carried_connections.filter(|count| *count > 0) {
-                let line =
-                    format!("{} {}; a client reconnects when that host stops", member.name, carrying(count));
+                let line = format!(
+                    "{} {}; a client reconnects when that host stops",
+                    member.name,
+                    carrying(count)
+                );
                 self.note(&line, json!({ "node": member.name, "connections": count }))?;
             }
         }
@@ -115,10 +149,20 @@ impl Steps<'_> {
         for ip in &spec.floating_ips {
             let is_silent = |member: &&v1::Member| {
                 member.heard != Some(true)
-                    && ip.node.as_ref().is_some_and(|node| node.as_str() == member.name)
+                    && ip
+                        .node
+                        .as_ref()
+                        .is_some_and(|node| node.as_str() == member.name)
             };
-            let closure = self.address(ip).await?.closure.filter(|closure| !closure.manual);
-            let silent = members.iter().find(is_silent).map(|member| format!("{} is not heard", member.name));
+            let closure = self
+                .address(ip)
+                .await?
+                .closure
+                .filter(|closure| !closure.manual);
+            let silent = members
+                .iter()
+                .find(is_silent)
+                .map(|member| format!("{} is not heard", member.name));
             if let Some(why) = silent.or(closure.map(|closure| closure.why)) {
                 return Err(CliError::Refused(format!(
                     "{} cannot serve: {why}; nothing was changed. Repair that first",
@@ -126,9 +170,15 @@ impl Steps<'_> {
                 )));
             }
         }
-        let draining: Vec<_> = upstreams.iter().filter(|upstream| upstream.drain.is_some()).collect();
+        let draining: Vec<_> = upstreams
+            .iter()
+            .filter(|upstream| upstream.drain.is_some())
+            .collect();
         if set_drains(&self.client, &draining, None).await?.is_some() {
-            let names: Vec<_> = draining.iter().map(|upstream| upstream.name.as_str()).collect();
+            let names: Vec<_> = draining
+                .iter()
+                .map(|upstream| upstream.name.as_str())
+                .collect();
             self.note(
                 &format!("{} take new clients again", names.join(", ")),
                 json!({ "undrained": names }),
@@ -147,9 +197,17 @@ impl Steps<'_> {
 
     /// Returns the upstreams of the other sites, if this one can take their clients.
     async fn leaving_upstreams(&self, to: &SiteName) -> Result<Vec<v1::UpstreamState>, CliError> {
-        let upstreams = state(&self.client).await?.upstreams.into_iter().filter(|it| !it.tcp);
+        let upstreams = state(&self.client)
+            .await?
+            .upstreams
+            .into_iter()
+            .filter(|it| !it.tcp);
         let (staying, leaving): (Vec<_>, Vec<_>) = upstreams.partition(|it| it.site == to.as_str());
-        if !leaving.is_empty() && staying.iter().all(|upstream| upstream.verdict() != v1::Verdict::Healthy) {
+        if !leaving.is_empty()
+            && staying
+                .iter()
+                .all(|upstream| upstream.verdict() != v1::Verdict::Healthy)
+        {
             return Err(CliError::Refused(format!(
                 "{to} has no healthy upstream that takes new clients; nothing was changed. See `twinsite upstream list`"
             )));
@@ -167,14 +225,28 @@ impl Steps<'_> {
         }
         let within = self.arguments.within;
         if !self.spec.routes.iter().any(RouteSpec::has_rooms) {
-            set_drains(&self.client, &leaving.iter().collect::<Vec<_>>(), Some(within.0)).await?;
-            let names: Vec<_> = leaving.iter().map(|upstream| upstream.name.as_str()).collect();
-            return self
-                .note(&format!("{} get no new clients", names.join(", ")), json!({ "drained": names }));
+            set_drains(
+                &self.client,
+                &leaving.iter().collect::<Vec<_>>(),
+                Some(within.0),
+            )
+            .await?;
+            let names: Vec<_> = leaving
+                .iter()
+                .map(|upstream| upstream.name.as_str())
+                .collect();
+            return self.note(
+                &format!("{} get no new clients", names.join(", ")),
+                json!({ "drained": names }),
+            );
         }
         let client = self.arguments.common.client.clone();
-        let arguments =
-            SessionsMoveArguments { client, to: to.clone(), within, over: HumanDuration(ROOMS_MOVE_OVER) };
+        let arguments = SessionsMoveArguments {
+            client,
+            to: to.clone(),
+            within,
+            over: HumanDuration(ROOMS_MOVE_OVER),
+        };
         let rooms = sessions_move::evacuate(&arguments).await?;
         if rooms.left > 0 {
             return Err(CliError::Refused(rooms.text(to)));
@@ -184,7 +256,10 @@ impl Steps<'_> {
 
     async fn address(&self, ip: &FloatingIpSpec) -> Result<v1::FloatingIpState, CliError> {
         let addresses = state(&self.client).await?.floating_ips;
-        Ok(addresses.into_iter().find(|known| known.name == ip.name.as_str()).unwrap_or_default())
+        Ok(addresses
+            .into_iter()
+            .find(|known| known.name == ip.name.as_str())
+            .unwrap_or_default())
     }
 
     async fn open(&mut self, ip: &FloatingIpSpec) -> Result<(), CliError> {
@@ -192,16 +267,30 @@ impl Steps<'_> {
             return Ok(());
         }
         self.client.set_entrance(ip.name.as_str(), true, "").await?;
-        self.note(&format!("{} is open", ip.name), json!({ "opened": ip.name }))
+        self.note(
+            &format!("{} is open", ip.name),
+            json!({ "opened": ip.name }),
+        )
     }
 
     async fn move_to(&mut self, ip: &FloatingIpSpec, to: &SiteName) -> Result<(), CliError> {
         let shows_steps = !self.arguments.common.client.json;
         // An interrupted run may have begun the move.
         if let Some(running) = self.address(ip).await?.operation {
-            moves::ended(&self.client, twinsite_model::OperationId(running.id), shows_steps).await?;
+            moves::ended(
+                &self.client,
+                twinsite_model::OperationId(running.id),
+                shows_steps,
+            )
+            .await?;
         }
-        if ip.is_fixed() || self.address(ip).await?.owner.is_some_and(|owner| owner.site == to.as_str()) {
+        if ip.is_fixed()
+            || self
+                .address(ip)
+                .await?
+                .owner
+                .is_some_and(|owner| owner.site == to.as_str())
+        {
             return Ok(());
         }
         let wanted = v1::Move {
@@ -211,11 +300,19 @@ impl Steps<'_> {
             plan_only: false,
             close: self.arguments.close,
         };
-        let Some(id) = self.client.move_ip(MoveKind::Switchover, wanted).await?.operation else {
+        let Some(id) = self
+            .client
+            .move_ip(MoveKind::Switchover, wanted)
+            .await?
+            .operation
+        else {
             return Ok(());
         };
         let operation = moves::ended(&self.client, id, shows_steps).await?;
-        self.note(&operation_text(&operation), json!({ "moved": operation_json(&operation) }))?;
+        self.note(
+            &operation_text(&operation),
+            json!({ "moved": operation_json(&operation) }),
+        )?;
         if operation.outcome() == v1::Outcome::Verified {
             return Ok(());
         }
@@ -227,24 +324,35 @@ impl Steps<'_> {
 
     async fn move_redis(&mut self, to: &SiteName) -> Result<(), CliError> {
         let mut nodes = self.spec.nodes.iter();
-        let Some(node) = nodes.find(|node| node.site == *to && self.spec.redis_server(node.id).is_some())
+        let Some(node) =
+            nodes.find(|node| node.site == *to && self.spec.redis_server(node.id).is_some())
         else {
             return Ok(());
         };
         let deadline = Instant::now() + REDIS_TIMEOUT;
         loop {
-            let primary = state(&self.client).await?.redis.and_then(|redis| redis.primary);
+            let primary = state(&self.client)
+                .await?
+                .redis
+                .and_then(|redis| redis.primary);
             if let Some(primary) = primary.filter(|primary| primary.site == to.as_str()) {
                 let line = format!("the primary Redis is beside {}", primary.node_name);
                 return self.note(&line, json!({ "redis_primary": primary.node_name }));
             }
             // The cluster refuses while a change runs, and it begins one itself after a move.
-            let refusal =
-                self.client.switch_redis(node.id, "its site is emptied for maintenance").await.err();
+            let refusal = self
+                .client
+                .switch_redis(node.id, "its site is emptied for maintenance")
+                .await
+                .err();
             if Instant::now() >= deadline {
-                let why =
-                    refusal.map_or_else(|| "see `twinsite redis show`".to_owned(), |error| error.message);
-                return Err(CliError::Refused(format!("the primary Redis is not at {to} yet: {why}")));
+                let why = refusal.map_or_else(
+                    || "see `twinsite redis show`".to_owned(),
+                    |error| error.message,
+                );
+                return Err(CliError::Refused(format!(
+                    "the primary Redis is not at {to} yet: {why}"
+                )));
             }
             sleep(REDIS_INTERVAL).await;
         }
@@ -252,6 +360,10 @@ impl Steps<'_> {
 
     fn note(&mut self, line: &str, step: Value) -> Result<(), CliError> {
         self.done.push(step);
-        if self.arguments.common.client.json { Ok(()) } else { output::line(line) }
+        if self.arguments.common.client.json {
+            Ok(())
+        } else {
+            output::line(line)
+        }
     }
 }

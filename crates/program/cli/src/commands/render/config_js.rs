@@ -17,10 +17,17 @@ const REDIS_PORT: u16 = 6_379;
 
 pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fragment, CliError> {
     let ports = known.plan()?.ports(&upstream.name).ok_or_else(|| {
-        CliError::Usage(format!("{}: `{}` has no ports", known.cluster_file.display(), upstream.name))
+        CliError::Usage(format!(
+            "{}: `{}` has no ports",
+            known.cluster_file.display(),
+            upstream.name
+        ))
     })?;
     let address: Option<SocketAddr> = upstream.address.parse().ok();
-    let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    let port = upstream
+        .address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok());
     let is_ipv6 = address.is_some_and(|address| address.is_ipv6());
     let speaks_tls = upstream.protocol == UpstreamProtocol::Https;
     let http_only_why = if speaks_tls {
@@ -29,7 +36,10 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         "The nodes terminate TLS, and use plain HTTP to this instance."
     };
     let site = known.spec.site(&upstream.site);
-    let floating = known.spec.first_entrances().filter(|ip| ip.provider != ProviderKind::Loopback);
+    let floating = known
+        .spec
+        .first_entrances()
+        .filter(|ip| ip.provider != ProviderKind::Loopback);
     let values = [
         ("%UPSTREAM%", json!(upstream.name)),
         ("%ANNOUNCED_FILE%", json!(known.announced_file(upstream))),
@@ -37,13 +47,26 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         ("%ADDRESS%", json!(address.map(|address| address.ip()))),
         (
             "%SITE_ADDRESS%",
-            json!(site.and_then(|it| it.announced_name.clone().or(it.announced_ip.map(|ip| ip.to_string())))),
+            json!(site.and_then(|it| {
+                it.announced_name
+                    .clone()
+                    .or(it.announced_ip.map(|ip| ip.to_string()))
+            })),
         ),
-        ("%FLOATING_IPS%", floating.map(|ip| json!(ip.address)).collect()),
-        ("%HAS_SECOND_ENTRANCE%", json!(known.spec.floating_ips.iter().any(|ip| ip.joins.is_some()))),
+        (
+            "%FLOATING_IPS%",
+            floating.map(|ip| json!(ip.address)).collect(),
+        ),
+        (
+            "%HAS_SECOND_ENTRANCE%",
+            json!(known.spec.floating_ips.iter().any(|ip| ip.joins.is_some())),
+        ),
         ("%FORWARDED%", json!(known.spec.media.forward)),
         ("%PROBE_PORT%", json!(ports.probe())),
-        ("%LISTEN_ANY%", json!(if is_ipv6 { "::" } else { "0.0.0.0" })),
+        (
+            "%LISTEN_ANY%",
+            json!(if is_ipv6 { "::" } else { "0.0.0.0" }),
+        ),
         ("%HTTP_ONLY%", json!(!speaks_tls)),
         (
             "%LISTEN_HOST%",
@@ -55,14 +78,25 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         ("%RTC_MIN%", json!(ports.media().first())),
         ("%RTC_MAX%", json!(ports.media().last())),
     ];
-    let text = TEMPLATE.replace("%HTTP_ONLY_WHY%", http_only_why).replace("%NAME%", upstream.name.as_str());
-    Ok(Fragment { path: Path::new("config.js").to_owned(), text: fill(&text, &values) })
+    let text = TEMPLATE
+        .replace("%HTTP_ONLY_WHY%", http_only_why)
+        .replace("%NAME%", upstream.name.as_str());
+    Ok(Fragment {
+        path: Path::new("config.js").to_owned(),
+        text: fill(&text, &values),
+    })
 }
 
 /// Replaces the placeholders of a template, but none within a value.
 fn fill(template: &str, values: &[(&str, Value)]) -> String {
-    let Some(((place, value), rest)) = values.split_first() else { return template.to_owned() };
-    template.split(place).map(|part| fill(part, rest)).collect::<Vec<_>>().join(&value.to_string())
+    let Some(((place, value), rest)) = values.split_first() else {
+        return template.to_owned();
+    };
+    template
+        .split(place)
+        .map(|part| fill(part, rest))
+        .collect::<Vec<_>>()
+        .join(&value.to_string())
 }
 
 fn endpoint(known: &RenderInput) -> Value {
@@ -70,17 +104,29 @@ fn endpoint(known: &RenderInput) -> Value {
         Some(node) => node.announce.as_ref().map(|announce| announce.listen),
         None => ENDPOINT.parse().ok(),
     };
-    address.map_or(Value::Null, |address| json!({ "host": address.ip(), "port": address.port() }))
+    address.map_or(
+        Value::Null,
+        |address| json!({ "host": address.ip(), "port": address.port() }),
+    )
 }
 
 /// Returns the source addresses of the proxy nodes.
 fn proxies(known: &RenderInput) -> String {
     let serving = known.spec.nodes.iter().filter(|node| node.kind.serves());
-    let addresses: BTreeSet<_> =
-        serving.flat_map(|node| node.http.iter().chain([&node.peer]).map(SocketAddr::ip)).collect();
+    let addresses: BTreeSet<_> = serving
+        .flat_map(|node| node.http.iter().chain([&node.peer]).map(SocketAddr::ip))
+        .collect();
     // The kernel picks the source address of a loopback connection.
-    let loopback = addresses.iter().any(std::net::IpAddr::is_loopback).then(|| "loopback".to_owned());
-    addresses.iter().map(ToString::to_string).chain(loopback).collect::<Vec<_>>().join(", ")
+    let loopback = addresses
+        .iter()
+        .any(std::net::IpAddr::is_loopback)
+        .then(|| "loopback".to_owned());
+    addresses
+        .iter()
+        .map(ToString::to_string)
+        .chain(loopback)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Returns the host's Redis endpoint. A cluster without endpoints uses its session store, which the service may share.
@@ -91,9 +137,20 @@ fn redis(known: &RenderInput) -> Value {
     if EndpointSettings::of(&known.spec).is_some() {
         return json!({ "host": "127.0.0.1", "port": REDIS_PORT });
     }
-    let url: Option<http::Uri> = known.spec.sessions.url.as_ref().and_then(|url| url.parse().ok());
-    let host = url.as_ref().and_then(http::Uri::host).unwrap_or("127.0.0.1");
-    let port = url.as_ref().and_then(http::Uri::port_u16).unwrap_or(REDIS_PORT);
+    let url: Option<http::Uri> = known
+        .spec
+        .sessions
+        .url
+        .as_ref()
+        .and_then(|url| url.parse().ok());
+    let host = url
+        .as_ref()
+        .and_then(http::Uri::host)
+        .unwrap_or("127.0.0.1");
+    let port = url
+        .as_ref()
+        .and_then(http::Uri::port_u16)
+        .unwrap_or(REDIS_PORT);
     let speaks_tls = url.as_ref().and_then(http::Uri::scheme_str) == Some("rediss");
     let host = host.trim_start_matches('[').trim_end_matches(']');
     if speaks_tls {
@@ -109,6 +166,9 @@ mod tests {
 
     #[test]
     fn a_placeholder_within_a_value_stays() {
-        assert_eq!(fill("%A% %B%", &[("%A%", json!("%B%")), ("%B%", json!(1))]), "\"%B%\" 1");
+        assert_eq!(
+            fill("%A% %B%", &[("%A%", json!("%B%")), ("%B%", json!(1))]),
+            "\"%B%\" 1"
+        );
     }
 }

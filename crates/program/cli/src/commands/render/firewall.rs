@@ -17,10 +17,16 @@ struct RestrictedPort {
 
 pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, CliError> {
     let (name, closed, open) = match host {
-        Host::Node(node) => (node.name.to_string(), of_node(known, node), open_at_node(known, node)?),
-        Host::Upstream(upstream) => {
-            (upstream.name.to_string(), of_upstream(upstream), open_at_upstream(known, upstream)?)
-        }
+        Host::Node(node) => (
+            node.name.to_string(),
+            of_node(known, node),
+            open_at_node(known, node)?,
+        ),
+        Host::Upstream(upstream) => (
+            upstream.name.to_string(),
+            of_upstream(upstream),
+            open_at_upstream(known, upstream)?,
+        ),
     };
     let path = Path::new("/etc/nftables.d").join(format!("twinsite-{name}.nft"));
     let file = path.display();
@@ -34,8 +40,12 @@ pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, C
     for line in open {
         let _ = writeln!(text, "#   {line}"); // writing to a string cannot fail
     }
-    text.push_str("table inet twinsite_host\ndelete table inet twinsite_host\ntable inet twinsite_host {\n");
-    text.push_str("  # Source addresses of the nodes. Behind NAT, write the translated addresses.\n");
+    text.push_str(
+        "table inet twinsite_host\ndelete table inet twinsite_host\ntable inet twinsite_host {\n",
+    );
+    text.push_str(
+        "  # Source addresses of the nodes. Behind NAT, write the translated addresses.\n",
+    );
     let addresses = addresses(known);
     let (ipv4, ipv6): (Vec<_>, Vec<_>) = addresses.iter().partition(|address| address.is_ipv4());
     text.push_str(&set("nodes4", "ipv4_addr", &ipv4));
@@ -48,12 +58,23 @@ pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, C
     text.push_str(
         "  chain input {\n    type filter hook input priority filter; policy accept;\n    iif lo accept\n",
     );
-    for RestrictedPort { port, why, monitors_too } in closed {
+    for RestrictedPort {
+        port,
+        why,
+        monitors_too,
+    } in closed
+    {
         let _ = writeln!(text, "    # {why}");
         for (family, number) in [("ip", 4), ("ip6", 6)] {
-            let monitors =
-                if monitors_too { format!(" {family} saddr != @monitors{number}") } else { String::new() };
-            let _ = writeln!(text, "    tcp dport {port} {family} saddr != @nodes{number}{monitors} drop");
+            let monitors = if monitors_too {
+                format!(" {family} saddr != @monitors{number}")
+            } else {
+                String::new()
+            };
+            let _ = writeln!(
+                text,
+                "    tcp dport {port} {family} saddr != @nodes{number}{monitors} drop"
+            );
         }
     }
     text.push_str("  }\n}\n");
@@ -62,7 +83,14 @@ pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, C
 
 fn addresses(known: &RenderInput) -> BTreeSet<IpAddr> {
     let nodes = known.spec.nodes.iter();
-    nodes.flat_map(|node| node.http.iter().chain([&node.peer, &node.api]).map(SocketAddr::ip)).collect()
+    nodes
+        .flat_map(|node| {
+            node.http
+                .iter()
+                .chain([&node.peer, &node.api])
+                .map(SocketAddr::ip)
+        })
+        .collect()
 }
 
 fn set(name: &str, kind: &str, elements: &[&IpAddr]) -> String {
@@ -76,24 +104,50 @@ fn set(name: &str, kind: &str, elements: &[&IpAddr]) -> String {
 }
 
 fn of_node(known: &RenderInput, node: &NodeSpec) -> Vec<RestrictedPort> {
-    let peer = RestrictedPort { port: node.peer.port(), why: "Consensus and reports.", monitors_too: false };
-    let metrics = known.local_node.as_ref().filter(|config| config.node == node.name);
-    let metrics = metrics.and_then(|config| config.metrics.as_ref()).map(|metrics| RestrictedPort {
-        port: metrics.listen.port(),
-        why: "Metrics.",
-        monitors_too: true,
-    });
-    let redis = known.spec.redis_server(node.id).map(|redis| RestrictedPort {
-        port: redis.address.port(),
-        why: "Redis.",
+    let peer = RestrictedPort {
+        port: node.peer.port(),
+        why: "Consensus and reports.",
         monitors_too: false,
-    });
-    let is_here = |upstream: &&UpstreamSpec| {
-        upstream.address.parse().is_ok_and(|address: SocketAddr| address.ip() == node.peer.ip())
     };
-    let upstreams = known.spec.upstreams.iter().filter(is_here).flat_map(of_upstream);
+    let metrics = known
+        .local_node
+        .as_ref()
+        .filter(|config| config.node == node.name);
+    let metrics = metrics
+        .and_then(|config| config.metrics.as_ref())
+        .map(|metrics| RestrictedPort {
+            port: metrics.listen.port(),
+            why: "Metrics.",
+            monitors_too: true,
+        });
+    let redis = known
+        .spec
+        .redis_server(node.id)
+        .map(|redis| RestrictedPort {
+            port: redis.address.port(),
+            why: "Redis.",
+            monitors_too: false,
+        });
+    let is_here = |upstream: &&UpstreamSpec| {
+        upstream
+            .address
+            .parse()
+            .is_ok_and(|address: SocketAddr| address.ip() == node.peer.ip())
+    };
+    let upstreams = known
+        .spec
+        .upstreams
+        .iter()
+        .filter(is_here)
+        .flat_map(of_upstream);
     // Clients may use the same port number at a floating IP.
-    let is_public = |port| known.spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));
+    let is_public = |port| {
+        known
+            .spec
+            .floating_ips
+            .iter()
+            .any(|ip| ip.ports.contains(&port))
+    };
     std::iter::once(peer)
         .chain(metrics)
         .chain(redis)
@@ -109,35 +163,65 @@ fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, Cli
     let ports = own.chain(floating.iter().flat_map(|ip| ip.ports.iter().copied()));
     let ports: BTreeSet<_> = ports.chain([node.peer.port(), node.api.port()]).collect();
     let ports: Vec<_> = ports.iter().map(ToString::to_string).collect();
-    let mut open = vec![format!("input:   tcp dport {{ {} }} accept", ports.join(", "))];
+    let mut open = vec![format!(
+        "input:   tcp dport {{ {} }} accept",
+        ports.join(", ")
+    )];
     if let Some(redis) = known.spec.redis_server(node.id) {
         let port = redis.address.port();
-        open.push(format!("input:   tcp dport {port} accept   (Redis: only from the hosts of nodes)"));
+        open.push(format!(
+            "input:   tcp dport {port} accept   (Redis: only from the hosts of nodes)"
+        ));
     }
     if known.spec.media.forward && !floating.is_empty() {
         known.plan()?;
         // The node does the address translation itself, so these packets pass the forward hook.
         open.push("forward: ct status dnat accept".to_owned());
-        open.push("Docker:  iptables -I DOCKER-USER -m conntrack --ctstate DNAT -j ACCEPT".to_owned());
+        open.push(
+            "Docker:  iptables -I DOCKER-USER -m conntrack --ctstate DNAT -j ACCEPT".to_owned(),
+        );
     }
     Ok(open)
 }
 
 fn of_upstream(upstream: &UpstreamSpec) -> Vec<RestrictedPort> {
-    let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    let port = upstream
+        .address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok());
     let why = "An upstream trusts the client details in forwarded headers from any sender.";
     // A TCP server has clients of its own, such as its replicas. Only a PROXY header must be protected.
     let port = port.filter(|_| !upstream.is_tcp() || upstream.proxy_protocol.is_some());
-    port.map(|port| RestrictedPort { port, why, monitors_too: false }).into_iter().collect()
+    port.map(|port| RestrictedPort {
+        port,
+        why,
+        monitors_too: false,
+    })
+    .into_iter()
+    .collect()
 }
 
 fn open_at_upstream(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Vec<String>, CliError> {
     let ports = known.plan()?.ports(&upstream.name);
-    let media =
-        ports.map(|ports| format!("input:   meta l4proto {{ tcp, udp }} th dport {} accept", ports.all()));
-    let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-    let probed =
-        known.spec.health.probe_with(&upstream.probe_overrides()).port.filter(|probed| Some(*probed) != port);
-    let open = port.into_iter().chain(probed).map(|port| format!("input:   tcp dport {port} accept"));
+    let media = ports.map(|ports| {
+        format!(
+            "input:   meta l4proto {{ tcp, udp }} th dport {} accept",
+            ports.all()
+        )
+    });
+    let port = upstream
+        .address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok());
+    let probed = known
+        .spec
+        .health
+        .probe_with(&upstream.probe_overrides())
+        .port
+        .filter(|probed| Some(*probed) != port);
+    let open = port
+        .into_iter()
+        .chain(probed)
+        .map(|port| format!("input:   tcp dport {port} accept"));
     Ok(open.chain(media).collect())
 }

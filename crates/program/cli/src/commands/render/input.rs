@@ -35,38 +35,80 @@ pub(super) enum Host<'a> {
 impl RenderInput {
     pub(super) fn read(source: &RenderArguments) -> Result<Self, CliError> {
         let node = source.config.as_deref().map(read_node).transpose()?;
-        let named = source.cluster.clone().or_else(|| node.as_ref().map(|node| node.cluster_file.clone()));
+        let named = source
+            .cluster
+            .clone()
+            .or_else(|| node.as_ref().map(|node| node.cluster_file.clone()));
         let cluster_file = named.unwrap_or_else(|| {
             let here = PathBuf::from("cluster.toml");
-            if here.exists() { here } else { PathBuf::from("/etc/twinsite/cluster.toml") }
+            if here.exists() {
+                here
+            } else {
+                PathBuf::from("/etc/twinsite/cluster.toml")
+            }
         });
         // On a host, the last known specification replaces the file, unless that was named.
         let of_host = || {
-            cluster_file.is_absolute().then(|| read_node(&cluster_file.with_file_name("node.toml")).ok())?
+            cluster_file
+                .is_absolute()
+                .then(|| read_node(&cluster_file.with_file_name("node.toml")).ok())?
         };
-        let host = source.cluster.is_none().then(|| node.clone().or_else(of_host)).flatten();
+        let host = source
+            .cluster
+            .is_none()
+            .then(|| node.clone().or_else(of_host))
+            .flatten();
         let spec = match host.as_ref().and_then(KnownSpec::current) {
             Some(known) => known.spec,
             None => read_cluster(&cluster_file)?,
         };
-        let config_file = source.config.as_deref().map(std::path::absolute).transpose();
-        let config_file =
-            config_file.map_err(|source| CliError::System { what: "find the current folder", source })?;
+        let config_file = source
+            .config
+            .as_deref()
+            .map(std::path::absolute)
+            .transpose();
+        let config_file = config_file.map_err(|source| CliError::System {
+            what: "find the current folder",
+            source,
+        })?;
         let local_node = node.clone().or(host);
-        Ok(Self { cluster_file, spec, node, config_file, local_node })
+        Ok(Self {
+            cluster_file,
+            spec,
+            node,
+            config_file,
+            local_node,
+        })
     }
 
     pub(super) fn upstream(&self, name: &str) -> Result<&UpstreamSpec, CliError> {
-        let known = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
+        let known = self
+            .spec
+            .upstreams
+            .iter()
+            .find(|upstream| upstream.name.as_str() == name);
         known.ok_or_else(|| self.unknown(name, "upstream", self.upstream_names()))
     }
 
     pub(super) fn host(&self, name: &str) -> Result<Host<'_>, CliError> {
-        let node = self.spec.nodes.iter().find(|node| node.name.as_str() == name).map(Host::Node);
-        let upstream = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
+        let node = self
+            .spec
+            .nodes
+            .iter()
+            .find(|node| node.name.as_str() == name)
+            .map(Host::Node);
+        let upstream = self
+            .spec
+            .upstreams
+            .iter()
+            .find(|upstream| upstream.name.as_str() == name);
         let nodes = self.spec.nodes.iter().map(|node| node.name.to_string());
         node.or(upstream.map(Host::Upstream)).ok_or_else(|| {
-            self.unknown(name, "node or upstream", nodes.chain(self.upstream_names()).collect())
+            self.unknown(
+                name,
+                "node or upstream",
+                nodes.chain(self.upstream_names()).collect(),
+            )
         })
     }
 
@@ -80,12 +122,18 @@ impl RenderInput {
     }
 
     fn upstream_names(&self) -> Vec<String> {
-        self.spec.upstreams.iter().map(|upstream| upstream.name.to_string()).collect()
+        self.spec
+            .upstreams
+            .iter()
+            .map(|upstream| upstream.name.to_string())
+            .collect()
     }
 
     fn unknown(&self, name: &str, what: &str, known: Vec<String>) -> CliError {
         let (file, known) = (self.cluster_file.display(), known.join(", "));
-        CliError::Usage(format!("{file}: there is no {what} `{name}`; name one of: {known}"))
+        CliError::Usage(format!(
+            "{file}: there is no {what} `{name}`; name one of: {known}"
+        ))
     }
 
     pub(super) fn plan(&self) -> Result<MediaPlan, CliError> {

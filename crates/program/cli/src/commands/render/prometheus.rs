@@ -24,7 +24,13 @@ pub(super) fn render(known: &RenderInput) -> Fragment {
         let target = SocketAddr::new(node.peer.ip(), port).to_string();
         // A JSON string is also a valid YAML string.
         let labels = json!({ "cluster": known.spec.cluster, "node": node.name, "site": node.site });
-        text.push_str(&format!("      - targets: [{}]\n        labels: {labels}\n", json!(target)));
+        text.push_str(&format!(
+            "      - targets: [{}]\n        labels: {labels}\n",
+            json!(target)
+        ));
     }
-    Fragment { path: "/etc/prometheus/twinsite/twinsite.yml".into(), text }
+    Fragment {
+        path: "/etc/prometheus/twinsite/twinsite.yml".into(),
+        text,
+    }
 }

@@ -23,15 +23,27 @@ pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Vec<Fragment> {
 }
 
 fn unit(name: &str, text: String) -> Fragment {
-    Fragment { path: Path::new(UNITS).join(name), text }
+    Fragment {
+        path: Path::new(UNITS).join(name),
+        text,
+    }
 }
 
 /// Quotes one word of a setting, if necessary (systemd.syntax(7)).
 fn word(text: &str) -> String {
-    if text.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character)) {
+    if text
+        .chars()
+        .all(|character| character.is_alphanumeric() || "/._-".contains(character))
+    {
         return text.to_owned();
     }
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n").replace('%', "%%"))
+    format!(
+        "\"{}\"",
+        text.replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n")
+            .replace('%', "%%")
+    )
 }
 
 /// Quotes one argument of a command, in which systemd also expands `$`.
@@ -40,19 +52,34 @@ fn argument(text: &str) -> String {
 }
 
 fn of_node(known: &RenderInput) -> Vec<Fragment> {
-    let config = known.config_file.as_deref().unwrap_or(Path::new(CONFIG)).to_string_lossy();
-    let data = known.node.as_ref().map_or(DATA.into(), |node| node.data.to_string_lossy());
+    let config = known
+        .config_file
+        .as_deref()
+        .unwrap_or(Path::new(CONFIG))
+        .to_string_lossy();
+    let data = known
+        .node
+        .as_ref()
+        .map_or(DATA.into(), |node| node.data.to_string_lossy());
     let here = |text: &str| {
         // A condition takes the rest of its line, without quotes.
-        let text = text.replace(&format!("={CONFIG}"), &format!("={}", config.replace('%', "%%")));
-        let text = text.replace(&format!("--config {CONFIG}"), &format!("--config {}", argument(&config)));
+        let text = text.replace(
+            &format!("={CONFIG}"),
+            &format!("={}", config.replace('%', "%%")),
+        );
+        let text = text.replace(
+            &format!("--config {CONFIG}"),
+            &format!("--config {}", argument(&config)),
+        );
         if data == DATA {
             return text;
         }
         text.replace(STATE, &format!("{STATE}\nReadWritePaths={}", word(&data)))
     };
-    let mut files =
-        vec![unit("twinsite-guardian.service", here(GUARDIAN)), unit("twinsite-node.service", here(NODE))];
+    let mut files = vec![
+        unit("twinsite-guardian.service", here(GUARDIAN)),
+        unit("twinsite-node.service", here(NODE)),
+    ];
     files.extend(settings(known));
     files
 }
@@ -70,7 +97,10 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
     if any(IpAddr::is_ipv6) {
         text.push_str("net.ipv6.conf.all.forwarding = 1\n");
     }
-    Some(Fragment { path: "/etc/sysctl.d/90-twinsite.conf".into(), text })
+    Some(Fragment {
+        path: "/etc/sysctl.d/90-twinsite.conf".into(),
+        text,
+    })
 }
 
 fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
@@ -104,7 +134,10 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
     );
     let mut files = vec![unit(&service, text)];
     let instances = known.node.iter().flat_map(|node| &node.instances);
-    if instances.into_iter().any(|instance| instance.upstream == *name && instance.restart.is_some()) {
+    if instances
+        .into_iter()
+        .any(|instance| instance.upstream == *name && instance.restart.is_some())
+    {
         files.push(permission(&service));
     }
     files
@@ -122,5 +155,8 @@ fn permission(service: &str) -> Fragment {
          }});\n"
     );
     let name = service.trim_end_matches(".service");
-    Fragment { path: Path::new("/etc/polkit-1/rules.d").join(format!("49-{name}.rules")), text }
+    Fragment {
+        path: Path::new("/etc/polkit-1/rules.d").join(format!("49-{name}.rules")),
+        text,
+    }
 }

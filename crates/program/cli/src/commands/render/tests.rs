@@ -8,7 +8,12 @@ const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../deploy/exam
 fn known(with_node: bool) -> RenderInput {
     let config = with_node.then(|| Path::new(EXAMPLE).join("node.toml"));
     let cluster = Some(Path::new(EXAMPLE).join("cluster.toml"));
-    RenderInput::read(&RenderArguments { cluster, config, output: None }).unwrap()
+    RenderInput::read(&RenderArguments {
+        cluster,
+        config,
+        output: None,
+    })
+    .unwrap()
 }
 
 #[test]
@@ -18,13 +23,33 @@ fn an_instance_gets_its_own_ports_and_node_settings() {
         let mut ports = Vec::new();
         for upstream in &known.spec.upstreams {
             let text = config_js::render(&known, upstream).unwrap().text;
-            let is_open =
-                |line: &&str| line.split('%').nth(1).is_some_and(|word| word.chars().all(char::is_uppercase));
-            assert_eq!(text.lines().find(is_open), None, "a placeholder was not filled in");
-            assert!(text.contains(&format!("\"/run/twinsite/announced/{}\"", upstream.name)), "{text}");
-            assert!(text.contains("{\"host\":\"127.0.0.1\",\"port\":7103}"), "{text}");
-            assert!(text.contains("{\"host\":\"10.3.0.9\",\"port\":6379}"), "{text}");
-            let first = text.lines().find(|line| line.contains("rtcMinPort :")).unwrap().to_owned();
+            let is_open = |line: &&str| {
+                line.split('%')
+                    .nth(1)
+                    .is_some_and(|word| word.chars().all(char::is_uppercase))
+            };
+            assert_eq!(
+                text.lines().find(is_open),
+                None,
+                "a placeholder was not filled in"
+            );
+            assert!(
+                text.contains(&format!("\"/run/twinsite/announced/{}\"", upstream.name)),
+                "{text}"
+            );
+            assert!(
+                text.contains("{\"host\":\"127.0.0.1\",\"port\":7103}"),
+                "{text}"
+            );
+            assert!(
+                text.contains("{\"host\":\"10.3.0.9\",\"port\":6379}"),
+                "{text}"
+            );
+            let first = text
+                .lines()
+                .find(|line| line.contains("rtcMinPort :"))
+                .unwrap()
+                .to_owned();
             assert!(!ports.contains(&first), "{first}");
             ports.push(first);
         }
@@ -42,8 +67,13 @@ fn an_instance_uses_the_endpoint_of_its_host_and_not_the_store() {
         socket: None,
     };
     known.node.as_mut().unwrap().redis = Some(endpoint);
-    let text = config_js::render(&known, &known.spec.upstreams[0]).unwrap().text;
-    assert!(text.contains("const REDIS = {\"host\":\"127.1.0.1\",\"port\":6399};"), "{text}");
+    let text = config_js::render(&known, &known.spec.upstreams[0])
+        .unwrap()
+        .text;
+    assert!(
+        text.contains("const REDIS = {\"host\":\"127.1.0.1\",\"port\":6399};"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -53,12 +83,26 @@ fn units_have_the_paths_of_the_host() {
     known.config_file = Some("/srv/node.toml".into());
     known.spec.media.forward = true;
     let files = systemd::render(&known, &known.host("gra-1").unwrap());
-    let [guardian, node, settings] = &files[..] else { panic!("{}", files.len()) };
+    let [guardian, node, settings] = &files[..] else {
+        panic!("{}", files.len())
+    };
     for unit in [guardian, node] {
-        assert!(unit.text.contains("--config /srv/node.toml"), "{}", unit.text);
-        assert!(unit.text.contains("ReadWritePaths=/srv/twinsite"), "{}", unit.text);
+        assert!(
+            unit.text.contains("--config /srv/node.toml"),
+            "{}",
+            unit.text
+        );
+        assert!(
+            unit.text.contains("ReadWritePaths=/srv/twinsite"),
+            "{}",
+            unit.text
+        );
     }
-    assert!(settings.text.ends_with("net.ipv4.ip_forward = 1\n"), "{}", settings.text);
+    assert!(
+        settings.text.ends_with("net.ipv4.ip_forward = 1\n"),
+        "{}",
+        settings.text
+    );
 }
 
 #[test]
@@ -66,13 +110,18 @@ fn paths_in_units_are_quoted() {
     let mut known = known(true);
     known.node.as_mut().unwrap().data = "/srv/my 100% \"data\"".into();
     known.config_file = Some("/srv/$(id) %h.toml".into());
-    let unit = systemd::render(&known, &known.host("gra-1").unwrap()).remove(1).text;
+    let unit = systemd::render(&known, &known.host("gra-1").unwrap())
+        .remove(1)
+        .text;
     for line in [
         r#"ReadWritePaths="/srv/my 100%% \"data\"""#,
         "ConditionPathExists=/srv/$(id) %%h.toml",
         r#"ExecStart=/usr/bin/twinsite node --config "/srv/$$(id) %%h.toml" --log json"#,
     ] {
-        assert!(unit.lines().any(|written| written == line), "{line} is missing in {unit}");
+        assert!(
+            unit.lines().any(|written| written == line),
+            "{line} is missing in {unit}"
+        );
     }
 }
 
@@ -84,15 +133,28 @@ fn only_a_restartable_instance_gets_a_polkit_rule() {
     known.node.as_mut().unwrap().instances[0].restart =
         Some("systemctl restart a".to_owned().try_into().unwrap());
     let files = files(&known);
-    assert!(files[0].text.contains("server.js' /run/twinsite/announced/gra-meet-1\n"), "{}", files[0].text);
-    assert!(files[1].text.contains("\"meeting-gra-meet-1.service\""), "{}", files[1].text);
+    assert!(
+        files[0]
+            .text
+            .contains("server.js' /run/twinsite/announced/gra-meet-1\n"),
+        "{}",
+        files[0].text
+    );
+    assert!(
+        files[1].text.contains("\"meeting-gra-meet-1.service\""),
+        "{}",
+        files[1].text
+    );
 }
 
 #[test]
 fn every_node_is_found_by_prometheus() {
     let text = prometheus::render(&known(false)).text;
     for (node, target) in [("gra-1", "10.1.0.1:7102"), ("wit-1", "10.3.0.1:7102")] {
-        assert!(text.contains(&format!("[\"{target}\"]")) && text.contains(&format!("\"{node}\"")), "{text}");
+        assert!(
+            text.contains(&format!("[\"{target}\"]")) && text.contains(&format!("\"{node}\"")),
+            "{text}"
+        );
     }
 }
 
@@ -100,7 +162,10 @@ fn every_node_is_found_by_prometheus() {
 fn an_unknown_name_lists_the_known_ones() {
     let known = known(false);
     let error = known.upstream("gra-1").err().unwrap().to_string();
-    assert!(error.contains("no upstream `gra-1`") && error.contains("gra-meet-1"), "{error}");
+    assert!(
+        error.contains("no upstream `gra-1`") && error.contains("gra-meet-1"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -108,22 +173,41 @@ fn a_firewall_names_its_include_line_and_the_redis_port() {
     let mut known = known(false);
     let node = known.spec.nodes[0].name.clone();
     let address = "10.1.0.1:6380".parse().unwrap();
-    known.spec.redis.servers = vec![twinsite_model::spec::RedisServerSpec { node: node.clone(), address }];
-    let Fragment { path, text } = firewall::render(&known, &known.host(node.as_str()).unwrap()).unwrap();
-    assert!(text.contains(&format!("#   include \"{}\"\n", path.display())), "{text}");
+    known.spec.redis.servers = vec![twinsite_model::spec::RedisServerSpec {
+        node: node.clone(),
+        address,
+    }];
+    let Fragment { path, text } =
+        firewall::render(&known, &known.host(node.as_str()).unwrap()).unwrap();
+    assert!(
+        text.contains(&format!("#   include \"{}\"\n", path.display())),
+        "{text}"
+    );
     assert!(text.contains("tcp dport 6380 accept"), "{text}");
 }
 
 #[test]
 fn a_firewall_closes_every_internal_port_of_its_host() {
     let mut known = known(true);
-    let node = known.spec.node_named(&known.local_name().unwrap().parse().unwrap()).unwrap().clone();
+    let node = known
+        .spec
+        .node_named(&known.local_name().unwrap().parse().unwrap())
+        .unwrap()
+        .clone();
     let address = (node.peer.ip(), 6_380).into();
-    known.spec.redis.servers =
-        vec![twinsite_model::spec::RedisServerSpec { node: node.name.clone(), address }];
+    known.spec.redis.servers = vec![twinsite_model::spec::RedisServerSpec {
+        node: node.name.clone(),
+        address,
+    }];
     known.spec.upstreams[0].address = format!("{}:3443", node.peer.ip());
-    let text = firewall::render(&known, &known.host(node.name.as_str()).unwrap()).unwrap().text;
-    let closed = text.lines().filter(|line| line.contains("@nodes4") && line.ends_with("drop"));
-    let ports: Vec<_> = closed.filter_map(|line| line.split_whitespace().nth(2)).collect();
+    let text = firewall::render(&known, &known.host(node.name.as_str()).unwrap())
+        .unwrap()
+        .text;
+    let closed = text
+        .lines()
+        .filter(|line| line.contains("@nodes4") && line.ends_with("drop"));
+    let ports: Vec<_> = closed
+        .filter_map(|line| line.split_whitespace().nth(2))
+        .collect();
     assert_eq!(ports, ["7100", "7102", "6380", "3443"], "{text}");
 }

@@ -4,7 +4,9 @@
 use crate::peer::PeerClient;
 use crate::tasks::Raft;
 use crate::tasks::shared::NodeShared;
-use twinsite_cluster_tasks::{ChangedConnections, ConnectionReplicator, OpenConnections, SyncTargets};
+use twinsite_cluster_tasks::{
+    ChangedConnections, ConnectionReplicator, OpenConnections, SyncTargets,
+};
 use twinsite_floating_ip::{ConnectionTuple, Flow};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{FloatingIpName, NodeId, Token};
@@ -21,7 +23,10 @@ pub(crate) fn replicator(
     ConnectionReplicator {
         connections: shared.connections.clone(),
         source: ProxyConnections(proxy),
-        listeners: Successors { me: shared.node.me, raft: shared.node.raft.clone() },
+        listeners: Successors {
+            me: shared.node.me,
+            raft: shared.node.raft.clone(),
+        },
         way: shared.node.peers.clone(),
     }
 }
@@ -39,9 +44,18 @@ pub(crate) fn inherited_connections(
         tracing::warn!(%ip, "{SWITCH}=off: clients get no tickle ACK when their owner is gone");
     }
     move |token| {
-        let mut earlier = if is_off { Vec::new() } else { connections.before(&ip, token) };
+        let mut earlier = if is_off {
+            Vec::new()
+        } else {
+            connections.before(&ip, token)
+        };
         earlier.retain(|tuple| {
-            relay.as_ref().is_none_or(|relay| !relay.diverts(Flow { address, tuple: *tuple }))
+            relay.as_ref().is_none_or(|relay| {
+                !relay.diverts(Flow {
+                    address,
+                    tuple: *tuple,
+                })
+            })
         });
         earlier
     }
@@ -52,15 +66,21 @@ pub(crate) struct ProxyConnections(Proxy);
 
 impl OpenConnections for ProxyConnections {
     fn changed(&self) -> Vec<ChangedConnections> {
-        let changed =
-            self.0.changed_connections().into_iter().map(|ConnectionChanges { ip, token, connections }| {
-                let connection = |((client, port), is_open)| (ConnectionTuple::new(client, port), is_open);
+        let changed = self.0.changed_connections().into_iter().map(
+            |ConnectionChanges {
+                 ip,
+                 token,
+                 connections,
+             }| {
+                let connection =
+                    |((client, port), is_open)| (ConnectionTuple::new(client, port), is_open);
                 ChangedConnections {
                     ip,
                     token,
                     connections: connections.into_iter().map(connection).collect(),
                 }
-            });
+            },
+        );
         changed.collect()
     }
 
@@ -78,10 +98,18 @@ pub(crate) struct Successors {
 impl SyncTargets for Successors {
     fn of(&self, ip: &FloatingIpName) -> Vec<NodeId> {
         let state = self.raft.state();
-        let Some(spec) = &state.spec else { return Vec::new() };
-        let Some(ip) = spec.floating_ip(ip).filter(|ip| ip.provider != ProviderKind::Loopback) else {
+        let Some(spec) = &state.spec else {
             return Vec::new();
         };
-        spec.candidates(ip).map(|node| node.id).filter(|node| *node != self.me).collect()
+        let Some(ip) = spec
+            .floating_ip(ip)
+            .filter(|ip| ip.provider != ProviderKind::Loopback)
+        else {
+            return Vec::new();
+        };
+        spec.candidates(ip)
+            .map(|node| node.id)
+            .filter(|node| *node != self.me)
+            .collect()
     }
 }

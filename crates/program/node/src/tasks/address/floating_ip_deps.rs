@@ -32,13 +32,26 @@ pub(crate) fn leased_deps(
 ) -> FloatingIpDeps {
     let (ip, acceptor) = (spec.name.clone(), host.proxy.clone());
     let accepted = move |lease| {
-        let authority: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck { ip: ip.clone(), lease });
-        Arc::new(ProxyAcceptor { proxy: acceptor.clone(), authority }) as Arc<dyn ConnectionAcceptor>
+        let authority: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck {
+            ip: ip.clone(),
+            lease,
+        });
+        Arc::new(ProxyAcceptor {
+            proxy: acceptor.clone(),
+            authority,
+        }) as Arc<dyn ConnectionAcceptor>
     };
     let provider: Arc<dyn AddressProvider> = match &interface {
         Some(interface) => {
             let earlier = connections::inherited_connections(spec, shared);
-            Arc::new(Netlink::new(&spec.name, spec.address, interface, &spec.ports, accepted, earlier))
+            Arc::new(Netlink::new(
+                &spec.name,
+                spec.address,
+                interface,
+                &spec.ports,
+                accepted,
+                earlier,
+            ))
         }
         None => Arc::new(Loopback::new(spec.address, &spec.ports, accepted)),
     };
@@ -60,8 +73,10 @@ pub(crate) fn routed_deps(
 ) -> FloatingIpDeps {
     let (ip, acceptor) = (spec.name.clone(), host.proxy.clone());
     let accepted = move |serving| {
-        Arc::new(ProxyAcceptor { proxy: acceptor, authority: Arc::new(RoutedLeaseCheck { ip, serving }) })
-            as Arc<dyn ConnectionAcceptor>
+        Arc::new(ProxyAcceptor {
+            proxy: acceptor,
+            authority: Arc::new(RoutedLeaseCheck { ip, serving }),
+        }) as Arc<dyn ConnectionAcceptor>
     };
     let (name, raft) = (spec.name.clone(), shared.node.raft.clone());
     let (view, closing) = (shared.node.quorum.view(), host.closing.clone());
@@ -70,11 +85,20 @@ pub(crate) fn routed_deps(
             return Admission::NothingNew;
         }
         let state = raft.state();
-        let policy = state.spec.as_ref().and_then(|spec| Some(spec.floating_ip(&name)?.on_quorum_unknown()));
+        let policy = state
+            .spec
+            .as_ref()
+            .and_then(|spec| Some(spec.floating_ip(&name)?.on_quorum_unknown()));
         admission(view.borrow().quorum, policy)
     };
-    let provider =
-        RoutedAddress::start(&spec.name, spec.address, &spec.ports, interface, accepted, admission);
+    let provider = RoutedAddress::start(
+        &spec.name,
+        spec.address,
+        &spec.ports,
+        interface,
+        accepted,
+        admission,
+    );
     FloatingIpDeps {
         provider: Arc::new(provider),
         data_plane: host.traffic().data_plane::<TokioRuntime>(spec),
@@ -87,7 +111,9 @@ pub(crate) fn routed_deps(
 /// `docs/explanation/how-it-works.md`.
 fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
     match (quorum, policy) {
-        (Quorum::Known, Some(_)) | (Quorum::Unknown, Some(OnQuorumUnknown::ServeFrozen)) => Admission::Open,
+        (Quorum::Known, Some(_)) | (Quorum::Unknown, Some(OnQuorumUnknown::ServeFrozen)) => {
+            Admission::Open
+        }
         (Quorum::Unknown, Some(OnQuorumUnknown::Stop)) => Admission::Closed,
         (Quorum::Unknown, Some(OnQuorumUnknown::Drain)) | (_, None) => Admission::NothingNew,
     }
@@ -101,9 +127,16 @@ fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
 pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderError> {
     let record = read_record(&loaded.node.data);
     let is_managed = |ip: &FloatingIpSpec| {
-        record.as_ref().is_none_or(|record| record.iter().any(|(_, address)| *address == ip.address))
+        record
+            .as_ref()
+            .is_none_or(|record| record.iter().any(|(_, address)| *address == ip.address))
     };
-    for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip) && is_managed(ip)) {
+    for ip in loaded
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| may_hold(loaded, ip) && is_managed(ip))
+    {
         if let Some(interface) = loaded.node.interface(ip) {
             take_over(&ip.name, ip.address, &interface)?;
         }
@@ -115,7 +148,11 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
 pub(crate) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName, format: Format) {
     let (name, address) = (ip.name.clone(), ip.address);
     // Before this format, the host may return to a version that would leave shared tables in the blocked state.
-    let sharing = if format < Format::SCALE { TableSharing::Forbidden } else { TableSharing::Allowed };
+    let sharing = if format < Format::SCALE {
+        TableSharing::Forbidden
+    } else {
+        TableSharing::Allowed
+    };
     tokio::task::spawn_blocking(move || {
         if let Err(error) = install_rules(&name, address, &interface, sharing) {
             tracing::debug!(ip = %name, %error, "installing the rules failed; the first hold retries");
@@ -129,7 +166,12 @@ pub fn may_hold(loaded: &HostConfig, ip: &FloatingIpSpec) -> bool {
 }
 
 impl GuardianApi for GuardianHandle {
-    fn holding(&self, holding: HeldAddress, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
+    fn holding(
+        &self,
+        holding: HeldAddress,
+        until: BootTime,
+        slack: Duration,
+    ) -> Result<(), GuardianError> {
         Self::holding(self, holding, until, slack)
     }
 
@@ -146,7 +188,8 @@ struct ProxyAcceptor {
 
 impl ConnectionAcceptor for ProxyAcceptor {
     fn accept(&self, stream: TcpStream, client: SocketAddr, server: SocketAddr) {
-        self.proxy.accept_floating(stream, client, server, &self.authority);
+        self.proxy
+            .accept_floating(stream, client, server, &self.authority);
     }
 
     fn runtime(&self) -> Option<tokio::runtime::Handle> {
@@ -208,8 +251,14 @@ mod tests {
         for policy in [ServeFrozen, Drain, Stop] {
             assert_eq!(admission(Quorum::Known, Some(policy)), Admission::Open);
         }
-        assert_eq!(admission(Quorum::Unknown, Some(ServeFrozen)), Admission::Open);
-        assert_eq!(admission(Quorum::Unknown, Some(Drain)), Admission::NothingNew);
+        assert_eq!(
+            admission(Quorum::Unknown, Some(ServeFrozen)),
+            Admission::Open
+        );
+        assert_eq!(
+            admission(Quorum::Unknown, Some(Drain)),
+            Admission::NothingNew
+        );
         assert_eq!(admission(Quorum::Unknown, Some(Stop)), Admission::Closed);
         assert_eq!(
             admission(Quorum::Known, None),

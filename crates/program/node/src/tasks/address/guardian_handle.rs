@@ -10,7 +10,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::record_success;
-use twinsite_guardian::{GuardianClient, GuardianConnection, GuardianError, HeldAddress, LeasedAddress};
+use twinsite_guardian::{
+    GuardianClient, GuardianConnection, GuardianError, HeldAddress, LeasedAddress,
+};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 /// Pause between connection attempts.
@@ -42,8 +44,13 @@ impl GuardianHandle {
         incarnation: Incarnation,
         timeout: Duration,
     ) -> Result<Self, GuardianError> {
-        let client = dial_until(data, incarnation, Instant::now() + timeout).await?.begin([])?;
-        Ok(Self(Arc::new(Inner { client: ArcSwap::from_pointee(client), held: Mutex::default() })))
+        let client = dial_until(data, incarnation, Instant::now() + timeout)
+            .await?
+            .begin([])?;
+        Ok(Self(Arc::new(Inner {
+            client: ArcSwap::from_pointee(client),
+            held: Mutex::default(),
+        })))
     }
 
     /// Reconnects after guardian restarts. Returns if the guardian stays away too long: the node must then
@@ -62,11 +69,15 @@ impl GuardianHandle {
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");
             let lost_at = Instant::now();
-            let mut found = self.reconnect(&data, incarnation, lost_at + timeouts.fit).await;
+            let mut found = self
+                .reconnect(&data, incarnation, lost_at + timeouts.fit)
+                .await;
             if found.is_err() {
                 tracing::error!("guardian still missing; releasing floating IPs");
                 missing(true);
-                found = self.reconnect(&data, incarnation, lost_at + timeouts.alive).await;
+                found = self
+                    .reconnect(&data, incarnation, lost_at + timeouts.alive)
+                    .await;
             }
             match found {
                 Ok(()) => {
@@ -110,7 +121,10 @@ impl GuardianHandle {
         slack: Duration,
     ) -> Result<(), GuardianError> {
         let mut held = self.held();
-        self.0.client.load().holding(holding.clone(), until, slack)?;
+        self.0
+            .client
+            .load()
+            .holding(holding.clone(), until, slack)?;
         held.insert(holding.ip.clone(), (holding, until, slack));
         Ok(())
     }
@@ -156,33 +170,54 @@ mod tests {
 
     fn guardian(data: &Path) -> (CancellationToken, tokio::task::JoinHandle<()>) {
         let stop = CancellationToken::new();
-        let (config, stopped) = (GuardianConfig { data: data.to_owned() }, stop.clone());
+        let (config, stopped) = (
+            GuardianConfig {
+                data: data.to_owned(),
+            },
+            stop.clone(),
+        );
         let guardian =
-            tokio::spawn(async move { run(&config, Arc::new(NoopReleases), stopped).await.unwrap() });
+            tokio::spawn(
+                async move { run(&config, Arc::new(NoopReleases), stopped).await.unwrap() },
+            );
         (stop, guardian)
     }
 
     fn holding() -> HeldAddress {
         let ip = FloatingIpName::new("public").unwrap();
-        HeldAddress { ip, addresses: Vec::new(), interface: None, token: Token::new(1, 1) }
+        HeldAddress {
+            ip,
+            addresses: Vec::new(),
+            interface: None,
+            token: Token::new(1, 1),
+        }
     }
 
     #[tokio::test]
     async fn the_node_is_unfit_until_its_guardian_returns() {
         let data = tempfile::tempdir().unwrap();
         let (stop, first) = guardian(data.path());
-        let guard =
-            GuardianHandle::connect(data.path(), Incarnation(1), Duration::from_mins(1)).await.unwrap();
+        let guard = GuardianHandle::connect(data.path(), Incarnation(1), Duration::from_mins(1))
+            .await
+            .unwrap();
         let slack = Duration::from_millis(20);
         let lease_end = || boot_now() + Duration::from_secs(3_600);
         guard.holding(holding(), lease_end(), slack).unwrap();
 
         let (unfit, gone) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
         let unfit_flag = Arc::clone(&unfit);
-        let timeouts = GuardianTimeouts { fit: Duration::from_millis(100), alive: Duration::from_mins(1) };
+        let timeouts = GuardianTimeouts {
+            fit: Duration::from_millis(100),
+            alive: Duration::from_mins(1),
+        };
         let missing = move |missing| unfit_flag.store(missing, Ordering::SeqCst);
-        let keeping =
-            guard.clone().maintain(data.path().to_owned(), Incarnation(1), timeouts, missing, gone.clone());
+        let keeping = guard.clone().maintain(
+            data.path().to_owned(),
+            Incarnation(1),
+            timeouts,
+            missing,
+            gone.clone(),
+        );
         tokio::spawn(keeping);
 
         stop.cancel();
@@ -202,6 +237,8 @@ mod tests {
         assert!(!gone.is_cancelled());
         until("unfit again", || unfit.load(Ordering::SeqCst)).await;
         tokio::time::pause();
-        tokio::time::timeout(Duration::from_secs(61), gone.cancelled()).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(61), gone.cancelled())
+            .await
+            .unwrap();
     }
 }

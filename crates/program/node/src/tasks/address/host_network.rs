@@ -14,7 +14,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::record_success;
-use twinsite_floating_ip::{ReplyRoute, installed_rules, remove_routed, remove_rules, route_replies};
+use twinsite_floating_ip::{
+    ReplyRoute, installed_rules, remove_routed, remove_rules, route_replies,
+};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, FloatingIpName};
 use twinsite_node_config::checksum_file;
@@ -53,7 +55,15 @@ impl NetworkReconciler {
     pub(crate) fn new(config: NodeConfig) -> Self {
         let recorded = read_record(&config.data).unwrap_or_default();
         let (wanted, routes, served) = Default::default();
-        Self { config, wanted, routes, served, managed: recorded.clone(), recorded, error: None }
+        Self {
+            config,
+            wanted,
+            routes,
+            served,
+            managed: recorded.clone(),
+            recorded,
+            error: None,
+        }
     }
 
     /// Reconciles. Never returns.
@@ -75,7 +85,9 @@ impl NetworkReconciler {
                         self.reconcile();
                         self
                     };
-                    let Ok(this) = tokio::task::spawn_blocking(work).await else { return };
+                    let Ok(this) = tokio::task::spawn_blocking(work).await else {
+                        return;
+                    };
                     self = this;
                 }
             }
@@ -88,7 +100,9 @@ impl NetworkReconciler {
     /// refuse this host's own connections to it.
     fn remove_excluded(&mut self, spec: &ClusterSpec, shared: &NodeShared) {
         for ip in &spec.floating_ips {
-            let Some(interface) = self.config.permanent_interface(ip) else { continue };
+            let Some(interface) = self.config.permanent_interface(ip) else {
+                continue;
+            };
             if shared.node.ip_driver.of(&ip.name).is_some() {
                 self.served.insert(ip.name.clone());
             } else if spec.candidates(ip).all(|node| node.id != shared.node.me)
@@ -121,12 +135,22 @@ impl NetworkReconciler {
     }
 
     fn has_work(&self) -> bool {
-        let has_former = self.managed.iter().any(|(_, address)| !self.wanted.contains(address));
-        has_former || !self.routes.is_empty() || self.managed != self.recorded || self.error.is_some()
+        let has_former = self
+            .managed
+            .iter()
+            .any(|(_, address)| !self.wanted.contains(address));
+        has_former
+            || !self.routes.is_empty()
+            || self.managed != self.recorded
+            || self.error.is_some()
     }
 
     fn reconcile(&mut self) {
-        let error = self.reconcile_kernel().and(self.write_record()).err().map(|error| error.to_string());
+        let error = self
+            .reconcile_kernel()
+            .and(self.write_record())
+            .err()
+            .map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != self.error) {
             tracing::error!(%error, "updating the rules and routes of floating IPs failed; retrying");
         }
@@ -135,14 +159,23 @@ impl NetworkReconciler {
 
     fn reconcile_kernel(&mut self) -> io::Result<()> {
         let (mut result, mut released) = (Ok(()), AddressSet::new());
-        for (name, address) in self.managed.iter().filter(|(_, address)| !self.wanted.contains(address)) {
+        for (name, address) in self
+            .managed
+            .iter()
+            .filter(|(_, address)| !self.wanted.contains(address))
+        {
             match remove_rules(name, *address) {
                 Ok(is_released) => released.extend(is_released.then(|| (name.clone(), *address))),
                 Err(error) => result = Err(error),
             }
         }
         // An address keeps its route until its release, so that clients receive the last packets.
-        let addresses = released.iter().map(|(_, address)| address).chain(&self.wanted).copied().collect();
+        let addresses = released
+            .iter()
+            .map(|(_, address)| address)
+            .chain(&self.wanted)
+            .copied()
+            .collect();
         route_replies(&self.routes, &addresses)?;
         self.managed.retain(|ip| !released.contains(ip));
         result
@@ -150,7 +183,11 @@ impl NetworkReconciler {
 
     fn write_record(&mut self) -> io::Result<()> {
         if self.managed != self.recorded {
-            checksum_file::write(&self.config.data, RECORD_FILE, &serde_json::to_string(&self.managed)?)?;
+            checksum_file::write(
+                &self.config.data,
+                RECORD_FILE,
+                &serde_json::to_string(&self.managed)?,
+            )?;
             self.recorded.clone_from(&self.managed);
         }
         Ok(())

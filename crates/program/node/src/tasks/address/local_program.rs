@@ -45,13 +45,16 @@ struct Streak {
 
 impl Streak {
     fn record(&mut self, key: &str, result: Result<(), CommandError>) {
-        let Err(error) = result else { return *self = Self::default() };
+        let Err(error) = result else {
+            return *self = Self::default();
+        };
         if self.failures == 0 {
             tracing::warn!(key, %error, "a command of [program] failed");
         }
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX || matches!(error, CommandError::Late { .. }) {
-            self.fault.get_or_insert_with(|| format!("program.{key} fails: {error}"));
+            self.fault
+                .get_or_insert_with(|| format!("program.{key} fails: {error}"));
         }
     }
 }
@@ -68,17 +71,27 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
         }
     };
     let notifying = async {
-        let Some(on_change) = &config.on_change else { return };
+        let Some(on_change) = &config.on_change else {
+            return;
+        };
         let began = Instant::now();
         // In a reload, the successor tells the result.
         let is_reloading = || shared.node.is_reloading.load(Ordering::Relaxed);
-        deliver(on_change, || (!is_reloading()).then(|| roles(&shared, began.elapsed() < START)), &changes)
-            .await;
+        deliver(
+            on_change,
+            || (!is_reloading()).then(|| roles(&shared, began.elapsed() < START)),
+            &changes,
+        )
+        .await;
     };
     let reporting = async {
         loop {
             record_success();
-            let fault = checks.lock().fault.clone().or_else(|| changes.lock().fault.clone());
+            let fault = checks
+                .lock()
+                .fault
+                .clone()
+                .or_else(|| changes.lock().fault.clone());
             shared.node.faults.set(FaultKind::Program, fault);
             sleep(PAUSE / 5).await;
         }
@@ -88,9 +101,20 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
 
 /// Tells the program that this node stops. Its task has ended by then.
 pub(crate) async fn stand_by(shared: &NodeShared, config: &ProgramConfig) {
-    let Some(on_change) = &config.on_change else { return };
+    let Some(on_change) = &config.on_change else {
+        return;
+    };
     for (address, role) in roles(shared, false) {
-        let result = call(on_change, &address, Role { is_owner: false, ..role }, CHECK_TIMEOUT).await;
+        let result = call(
+            on_change,
+            &address,
+            Role {
+                is_owner: false,
+                ..role
+            },
+            CHECK_TIMEOUT,
+        )
+        .await;
         Streak::default().record("on_change", result);
     }
 }
@@ -98,14 +122,26 @@ pub(crate) async fn stand_by(shared: &NodeShared, config: &ProgramConfig) {
 /// While the node `is_starting`, it omits the addresses that it is about to take again. A reload thus stops no server.
 fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
     let (node, state) = (&shared.node, shared.node.raft.state());
-    let Some(spec) = &state.spec else { return Roles::new() };
-    let ips = spec.floating_ips.iter().filter(|ip| spec.is_candidate(ip, node.me));
+    let Some(spec) = &state.spec else {
+        return Roles::new();
+    };
+    let ips = spec
+        .floating_ips
+        .iter()
+        .filter(|ip| spec.is_candidate(ip, node.me));
     let roles = ips.filter_map(|ip| {
         let owner = state.owner(&ip.name);
         let is_named = owner.is_some_and(|owner| owner.node == node.me);
         // A node that is cut off still believes in its token, but its lease has ended.
-        let is_owner = is_named && node.ip_driver.of(&ip.name).is_some_and(|driver| driver.answers());
-        let role = Role { is_owner, token: owner.map(|owner| owner.token) };
+        let is_owner = is_named
+            && node
+                .ip_driver
+                .of(&ip.name)
+                .is_some_and(|driver| driver.answers());
+        let role = Role {
+            is_owner,
+            token: owner.map(|owner| owner.token),
+        };
         (is_owner || !is_named || !is_starting).then(|| ((ip.name.clone(), ip.address), role))
     });
     roles.collect()
@@ -120,28 +156,45 @@ async fn call(
     let variables = [
         ("TWINSITE_FLOATING_IP", name.to_string()),
         ("TWINSITE_ADDRESS", address.to_string()),
-        ("TWINSITE_ROLE", if role.is_owner { "owner" } else { "standby" }.to_owned()),
-        ("TWINSITE_TOKEN", role.token.map(|token| token.to_string()).unwrap_or_default()),
+        (
+            "TWINSITE_ROLE",
+            if role.is_owner { "owner" } else { "standby" }.to_owned(),
+        ),
+        (
+            "TWINSITE_TOKEN",
+            role.token
+                .map(|token| token.to_string())
+                .unwrap_or_default(),
+        ),
     ];
     command::run(on_change, &variables, limit).await
 }
 
 /// Calls the command, one call at a time, until it has succeeded for the present role at each address.
 /// Returns when no roles are wanted any more.
-async fn deliver(on_change: &CommandLine, wanted: impl Fn() -> Option<Roles>, streak: &Mutex<Streak>) {
+async fn deliver(
+    on_change: &CommandLine,
+    wanted: impl Fn() -> Option<Roles>,
+    streak: &Mutex<Streak>,
+) {
     // The last call for each address, and the time of its failure.
     let mut calls: BTreeMap<(FloatingIpName, IpAddr), (Role, Option<Instant>)> = BTreeMap::new();
     while let Some(mut roles) = wanted() {
         for (address, (role, _)) in &calls {
             // This node may no longer own that address.
-            roles.entry(address.clone()).or_insert(Role { is_owner: false, ..*role });
+            roles.entry(address.clone()).or_insert(Role {
+                is_owner: false,
+                ..*role
+            });
         }
-        let due = roles.into_iter().filter_map(|(address, role)| match calls.get(&address) {
-            Some((known, failed_at)) if *known == role => {
-                failed_at.filter(|at| at.elapsed() >= PAUSE).map(|at| (Some(at), address, role))
-            }
-            _ => Some((None, address, role)),
-        });
+        let due = roles
+            .into_iter()
+            .filter_map(|(address, role)| match calls.get(&address) {
+                Some((known, failed_at)) if *known == role => failed_at
+                    .filter(|at| at.elapsed() >= PAUSE)
+                    .map(|at| (Some(at), address, role)),
+                _ => Some((None, address, role)),
+            });
         let Some((_, address, role)) = due.min_by_key(|(failed_at, ..)| *failed_at) else {
             sleep(COMPARE_INTERVAL).await;
             continue;
@@ -168,8 +221,14 @@ mod tests {
         );
         let on_change = CommandLine::try_from(script).unwrap();
         let calls = || std::fs::read_to_string(folder.path().join("calls")).unwrap_or_default();
-        let role = Role { is_owner: true, token: Some(Token::new(1, 7)) };
-        let wanted = Mutex::new(Roles::from([(("public".parse().unwrap(), [192, 0, 2, 1].into()), role)]));
+        let role = Role {
+            is_owner: true,
+            token: Some(Token::new(1, 7)),
+        };
+        let wanted = Mutex::new(Roles::from([(
+            ("public".parse().unwrap(), [192, 0, 2, 1].into()),
+            role,
+        )]));
         let streak = Mutex::<Streak>::default();
         let steps = async {
             until("the fault", || streak.lock().fault.is_some()).await;

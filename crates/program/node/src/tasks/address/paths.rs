@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::time::Instant;
 use traffic::TrafficMeter;
 use twinsite_cluster_tasks::{HostNetwork, HostSurvey};
-use twinsite_floating_ip::{ClientPath, NetworkReading, host_networks, is_beyond_router, public_addresses};
+use twinsite_floating_ip::{
+    ClientPath, NetworkReading, host_networks, is_beyond_router, public_addresses,
+};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{ClusterSpec, InterfaceName, NodeId};
 use twinsite_node_config::config::NodeConfig;
@@ -30,7 +32,12 @@ pub(in crate::tasks) struct KernelNetwork {
 
 impl KernelNetwork {
     pub(in crate::tasks) fn new(shared: Arc<NodeShared>, config: NodeConfig) -> Self {
-        Self { shared, config, load: HostLoad::default(), traffic: TrafficMeter::default() }
+        Self {
+            shared,
+            config,
+            load: HostLoad::default(),
+            traffic: TrafficMeter::default(),
+        }
     }
 
     /// Returns the times of the last traffic. They change too often to be among the findings.
@@ -58,8 +65,11 @@ impl HostNetwork for KernelNetwork {
                 let named = node.http.iter().chain([&node.peer]).map(SocketAddr::ip);
                 named.chain(known.of(node.id)).collect::<Vec<_>>()
             };
-            let cluster =
-                spec.nodes.iter().flat_map(of_node).chain(spec.floating_ips.iter().map(|ip| ip.address));
+            let cluster = spec
+                .nodes
+                .iter()
+                .flat_map(of_node)
+                .chain(spec.floating_ips.iter().map(|ip| ip.address));
             let mut cluster: BTreeSet<_> = cluster.collect();
             let segments: Vec<_> = networks.iter().map(|(_, network)| *network).collect();
             // The cluster's addresses include the one with which this host reaches distant clients.
@@ -69,10 +79,17 @@ impl HostNetwork for KernelNetwork {
                 .copied()
                 .collect();
             cluster.extend(&addresses);
-            self.traffic.networks = OwnNetworks { cluster, segments, inner };
+            self.traffic.networks = OwnNetworks {
+                cluster,
+                segments,
+                inner,
+            };
             proxy.set_networks(self.traffic.networks.clone());
         }
-        HostSurvey { addresses, is_busy: self.load.is_busy() }
+        HostSurvey {
+            addresses,
+            is_busy: self.load.is_busy(),
+        }
     }
 
     fn public_addresses(&self, node: NodeId) -> Vec<IpAddr> {
@@ -87,7 +104,10 @@ impl HostNetwork for KernelNetwork {
         let mut reading = NetworkReading::default();
         let read = |ip: &&FloatingIpSpec| {
             // A routed address is on an interface that carries no packets.
-            let interface = self.config.interface(ip).filter(|_| !ip.provider.is_routed());
+            let interface = self
+                .config
+                .interface(ip)
+                .filter(|_| !ip.provider.is_routed());
             reading.client_path(ip.address, interface.as_ref().map(InterfaceName::as_str))
         };
         ips.iter().map(read).collect()

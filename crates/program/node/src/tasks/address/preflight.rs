@@ -32,11 +32,24 @@ impl Obstacles {
     /// need at the last check.
     pub(crate) fn now(&self, state: &State) -> PreflightFailures {
         let mut found = PreflightFailures::clone(&self.found.borrow());
-        let (Some(spec), Some(proxy)) = (&state.spec, &self.shared.proxy) else { return found };
-        let Some(why) = proxy.certificates().unusable_reason(TokioRuntime::wall_now()) else { return found };
+        let (Some(spec), Some(proxy)) = (&state.spec, &self.shared.proxy) else {
+            return found;
+        };
+        let Some(why) = proxy
+            .certificates()
+            .unusable_reason(TokioRuntime::wall_now())
+        else {
+            return found;
+        };
         for ip in eligible_ips(spec, self.shared.node.me).filter(|ip| !ip.tls_ports.is_empty()) {
-            let others = found.get(&ip.name).map(|others| format!("; {others}")).unwrap_or_default();
-            found.insert(ip.name.clone(), format!("it has no certificate for clients: {why}{others}"));
+            let others = found
+                .get(&ip.name)
+                .map(|others| format!("; {others}"))
+                .unwrap_or_default();
+            found.insert(
+                ip.name.clone(),
+                format!("it has no certificate for clients: {why}{others}"),
+            );
         }
         found
     }
@@ -59,8 +72,19 @@ impl Preflight {
     /// Creates the checks for this node, and a reader of their findings.
     pub(crate) fn new(shared: Arc<NodeShared>, config: NodeConfig) -> (Self, Obstacles) {
         let (found, receiver) = watch::channel(Arc::default());
-        let obstacles = Obstacles { shared: Arc::clone(&shared), found: receiver };
-        (Self { shared, config, found, programs: ProgramCache::default() }, obstacles)
+        let obstacles = Obstacles {
+            shared: Arc::clone(&shared),
+            found: receiver,
+        };
+        (
+            Self {
+                shared,
+                config,
+                found,
+                programs: ProgramCache::default(),
+            },
+            obstacles,
+        )
     }
 
     /// Repeats the checks until the task is dropped.
@@ -72,7 +96,9 @@ impl Preflight {
                 let found = self.check_all();
                 (self, found)
             });
-            let Ok((this, found)) = looked.await else { return };
+            let Ok((this, found)) = looked.await else {
+                return;
+            };
             self = this;
             self.found.send_if_modified(|known| {
                 let changed = **known != found;
@@ -92,7 +118,9 @@ impl Preflight {
 
     fn check_all(&mut self) -> PreflightFailures {
         let state = self.shared.node.raft.state();
-        let Some(spec) = &state.spec else { return PreflightFailures::new() };
+        let Some(spec) = &state.spec else {
+            return PreflightFailures::new();
+        };
         let listeners = HostListeners::read().unwrap_or_else(|error| {
             tracing::debug!(%error, "listening sockets could not be read");
             HostListeners::default()
@@ -108,24 +136,41 @@ impl Preflight {
     }
 
     fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &HostListeners) -> Option<String> {
-        let seen =
-            self.shared.node.ip_driver.of(&ip.name).map(|ip_driver| ip_driver.observe()).unwrap_or_default();
+        let seen = self
+            .shared
+            .node
+            .ip_driver
+            .of(&ip.name)
+            .map(|ip_driver| ip_driver.observe())
+            .unwrap_or_default();
         let mut reasons = Vec::new();
         if seen.attached.is_none() {
-            reasons.extend(self.config.interface(ip).and_then(|on| obstacle(ip.address, &on)));
+            reasons.extend(
+                self.config
+                    .interface(ip)
+                    .and_then(|on| obstacle(ip.address, &on)),
+            );
             let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
             let nothing_taken = taken.is_empty();
             reasons.extend(taken);
             // A routed address must be served at all times, or the provider would route clients to a closed port.
-            reasons.extend(seen.error.filter(|_| ip.provider.is_routed() && nothing_taken));
+            reasons.extend(
+                seen.error
+                    .filter(|_| ip.provider.is_routed() && nothing_taken),
+            );
         }
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 }
 
 /// Returns the addresses that a node may own.
-pub(crate) fn eligible_ips(spec: &ClusterSpec, node: NodeId) -> impl Iterator<Item = &FloatingIpSpec> {
-    spec.floating_ips.iter().filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
+pub(crate) fn eligible_ips(
+    spec: &ClusterSpec,
+    node: NodeId,
+) -> impl Iterator<Item = &FloatingIpSpec> {
+    spec.floating_ips
+        .iter()
+        .filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
 }
 
 /// Returns one line with the remedy for each port of an address on which another program listens.
@@ -186,7 +231,11 @@ struct ProgramCache {
 impl ProgramCache {
     fn of(&mut self, listener: &HostListener) -> Option<Program> {
         let socket = listener.socket();
-        let known = self.used.get(&socket).or_else(|| self.known.get(&socket)).cloned();
+        let known = self
+            .used
+            .get(&socket)
+            .or_else(|| self.known.get(&socket))
+            .cloned();
         let program = known.unwrap_or_else(|| listener.program());
         self.used.insert(socket, program.clone());
         program
@@ -207,15 +256,28 @@ mod tests {
         let spec = include_str!("../../../../../../deploy/example/cluster.toml");
         let spec = twinsite_model::spec::from_toml(spec).unwrap();
         let ip = spec.floating_ips[0].clone();
-        FloatingIpSpec { provider, address: at.ip(), ports: vec![at.port()], ..ip }
+        FloatingIpSpec {
+            provider,
+            address: at.ip(),
+            ports: vec![at.port()],
+            ..ip
+        }
     }
 
     #[test]
     fn a_taken_port_is_reported_with_its_program() {
         let other = TcpListener::bind("0.0.0.0:0").unwrap();
-        let at = SocketAddr::new("127.44.8.1".parse().unwrap(), other.local_addr().unwrap().port());
+        let at = SocketAddr::new(
+            "127.44.8.1".parse().unwrap(),
+            other.local_addr().unwrap().port(),
+        );
         let listeners = HostListeners::read().unwrap();
-        let nginx = |_: &HostListener| Some(Program { id: 7, name: "nginx".to_owned() });
+        let nginx = |_: &HostListener| {
+            Some(Program {
+                id: 7,
+                name: "nginx".to_owned(),
+            })
+        };
         for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
             let problems = taken_ports(&address(provider, at), &listeners, nginx);
             assert!(
@@ -228,10 +290,17 @@ mod tests {
         // A child process of another test may briefly share the socket, so a drop would not end it.
         rustix::net::shutdown(&other, rustix::net::Shutdown::Read).unwrap();
         let closed = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
-        assert!(closed.is_empty(), "it has closed since the list was read: {closed:?}");
         assert!(
-            taken_ports(&address(ProviderKind::Netlink, at), &HostListeners::read().unwrap(), nginx)
-                .is_empty()
+            closed.is_empty(),
+            "it has closed since the list was read: {closed:?}"
+        );
+        assert!(
+            taken_ports(
+                &address(ProviderKind::Netlink, at),
+                &HostListeners::read().unwrap(),
+                nginx
+            )
+            .is_empty()
         );
     }
 
@@ -241,7 +310,10 @@ mod tests {
         let ip = address(ProviderKind::Netlink, held.local_addr().unwrap());
         let listeners = HostListeners::read().unwrap();
         let named = |name: &str| {
-            let program = Program { id: 7, name: name.to_owned() };
+            let program = Program {
+                id: 7,
+                name: name.to_owned(),
+            };
             taken_ports(&ip, &listeners, |_| Some(program.clone()))
         };
         assert!(named("twinsite").is_empty());

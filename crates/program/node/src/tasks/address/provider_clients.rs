@@ -33,11 +33,15 @@ impl ProviderClients {
     /// See [`ProviderSetupError`].
     pub fn new(config: &ProvidersConfig) -> Result<Self, ProviderSetupError> {
         let problem = |provider, problem| ProviderSetupError { provider, problem };
-        let map_tls_error = |provider| move |error: TlsSetupError| problem(provider, error.to_string());
+        let map_tls_error =
+            |provider| move |error: TlsSetupError| problem(provider, error.to_string());
         let ovh = config.ovh().map_err(|why| problem("ovh", why))?;
         let budgets = RequestBudgets::default();
         Ok(Self {
-            ovh: ovh.map(|ovh| OvhClient::new(ovh, &budgets)).transpose().map_err(map_tls_error("ovh"))?,
+            ovh: ovh
+                .map(|ovh| OvhClient::new(ovh, &budgets))
+                .transpose()
+                .map_err(map_tls_error("ovh"))?,
             hetzner_robot: config
                 .hetzner_robot()
                 .map(|robot| HetznerRobot::new(robot, &budgets))
@@ -50,7 +54,11 @@ impl ProviderClients {
     }
 
     /// Returns the routing API for an address; `None` without credentials, or if no provider routes the address.
-    pub fn routing_api(&self, provider: ProviderKind, to: RouteTargets) -> Option<Arc<dyn RoutedApi>> {
+    pub fn routing_api(
+        &self,
+        provider: ProviderKind,
+        to: RouteTargets,
+    ) -> Option<Arc<dyn RoutedApi>> {
         match provider {
             ProviderKind::Loopback | ProviderKind::Netlink | ProviderKind::Fixed => None,
             ProviderKind::Ovh => self.ovh.as_ref().map(|ovh| ovh.route(to)),

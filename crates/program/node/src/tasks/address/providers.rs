@@ -33,7 +33,12 @@ pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
             is_candidate: spec.candidates(ip).any(|candidate| candidate.id == node.id),
         })
     });
-    RouteTargets { ip: ip.name.clone(), address: ip.address, block: ip.block, servers: servers.collect() }
+    RouteTargets {
+        ip: ip.name.clone(),
+        address: ip.address,
+        block: ip.block,
+        servers: servers.collect(),
+    }
 }
 
 /// The provider call runners of this node: one per address, for the whole incarnation.
@@ -46,18 +51,28 @@ pub(crate) struct ProviderCallRunners {
 impl ProviderCallRunners {
     /// Creates an empty set.
     pub(crate) fn new(provider_clients: ProviderClients) -> Self {
-        Self { provider_clients, ways: BTreeMap::new() }
+        Self {
+            provider_clients,
+            ways: BTreeMap::new(),
+        }
     }
 
     /// Starts and updates the runners to match the specification.
     pub(crate) fn follow(&mut self, spec: &ClusterSpec, node: &Context) {
         for (name, way) in &self.ways {
-            if spec.floating_ip(name).is_none_or(|ip| !ip.provider.needs_calls()) {
+            if spec
+                .floating_ip(name)
+                .is_none_or(|ip| !ip.provider.needs_calls())
+            {
                 way.retarget(None, |_| None);
                 node.provider_statuses.forget(name);
             }
         }
-        for ip in spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls()) {
+        for ip in spec
+            .floating_ips
+            .iter()
+            .filter(|ip| ip.provider.needs_calls())
+        {
             let goes = Some((ip.provider, destination(spec, ip)));
             let make = |(provider, to)| self.provider_clients.routing_api(provider, to);
             if let Some(way) = self.ways.get(&ip.name) {
@@ -83,8 +98,15 @@ fn spawn_tasks(ip: &FloatingIpName, way: &Arc<SwappableRoutedApi>, node: &Contex
         node.provider_statuses.clone(),
         Arc::clone(&node.report_soon),
     );
-    let checks = node.stop.clone().run_until_cancelled_owned(checks).map(drop);
-    tokio::spawn(node.supervisor.permanent(format!("the check of the provider of {ip}"), checks));
+    let checks = node
+        .stop
+        .clone()
+        .run_until_cancelled_owned(checks)
+        .map(drop);
+    tokio::spawn(
+        node.supervisor
+            .permanent(format!("the check of the provider of {ip}"), checks),
+    );
 }
 
 /// Checks credentials, permissions and destinations. An expired key would otherwise go unnoticed until a failover.
@@ -110,7 +132,9 @@ async fn check_periodically(
             continue;
         }
         let late = || Some(vec!["the provider does not respond to queries".to_owned()]);
-        let Some(findings) = timeout(CHECK_TIMEOUT, api.preflight_check()).await.unwrap_or_else(|_| late())
+        let Some(findings) = timeout(CHECK_TIMEOUT, api.preflight_check())
+            .await
+            .unwrap_or_else(|_| late())
         else {
             sleep(RECHECK_INTERVAL / 4).await;
             continue;
@@ -118,7 +142,12 @@ async fn check_periodically(
         for finding in &findings {
             tracing::warn!(%ip, "provider preflight failed: {finding}");
         }
-        due = Instant::now() + if findings.is_empty() { api.check_interval() } else { RECHECK_INTERVAL };
+        due = Instant::now()
+            + if findings.is_empty() {
+                api.check_interval()
+            } else {
+                RECHECK_INTERVAL
+            };
         checked_credentials = credentials;
         if findings.is_empty() {
             record_success();
@@ -177,15 +206,29 @@ impl RoutedApi for SwappableRoutedApi {
         call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
-        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.route(call, until).await })
+        Box::pin(async move {
+            self.api()
+                .ok_or_else(no_provider_error)?
+                .route(call, until)
+                .await
+        })
     }
 
-    fn follow_move(&self, after: ProviderCallId) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
-        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.follow_move(after).await })
+    fn follow_move(
+        &self,
+        after: ProviderCallId,
+    ) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
+        Box::pin(async move {
+            self.api()
+                .ok_or_else(no_provider_error)?
+                .follow_move(after)
+                .await
+        })
     }
 
     fn poll_interval(&self, awaited: bool) -> Duration {
-        self.api().map_or(RECHECK_INTERVAL, |api| api.poll_interval(awaited))
+        self.api()
+            .map_or(RECHECK_INTERVAL, |api| api.poll_interval(awaited))
     }
 }
 
@@ -208,8 +251,15 @@ mod tests {
     fn an_address_may_go_to_every_server_that_is_named() {
         let spec = spec();
         let to = destination(&spec, &spec.floating_ips[0]);
-        let servers: Vec<_> = to.servers.iter().map(|on| (on.server.as_str(), on.is_candidate)).collect();
-        assert_eq!(servers, [("server-1", true), ("server-2", true), ("server-3", false)]);
+        let servers: Vec<_> = to
+            .servers
+            .iter()
+            .map(|on| (on.server.as_str(), on.is_candidate))
+            .collect();
+        assert_eq!(
+            servers,
+            [("server-1", true), ("server-2", true), ("server-3", false)]
+        );
     }
 
     #[tokio::test]
@@ -219,12 +269,20 @@ mod tests {
         let provider_clients = ProviderClients::new(&toml::from_str(config).unwrap()).unwrap();
         let way = SwappableRoutedApi::default();
         assert!(way.api().is_none() && way.routing().await.is_err());
-        let to = || Some((ProviderKind::Exec, destination(&spec, &spec.floating_ips[0])));
+        let to = || {
+            Some((
+                ProviderKind::Exec,
+                destination(&spec, &spec.floating_ips[0]),
+            ))
+        };
         let make = |(provider, to)| provider_clients.routing_api(provider, to);
         way.retarget(to(), make);
         let first = way.api().unwrap();
         way.retarget(to(), make);
-        assert!(Arc::ptr_eq(&first, &way.api().unwrap()), "the known state is kept");
+        assert!(
+            Arc::ptr_eq(&first, &way.api().unwrap()),
+            "the known state is kept"
+        );
         let mut other = to();
         other.as_mut().unwrap().1.servers.pop();
         way.retarget(other, make);
@@ -232,6 +290,10 @@ mod tests {
         way.retarget(None, make);
         assert!(way.api().is_none());
         let without = ProviderClients::default();
-        assert!(without.routing_api(ProviderKind::Ovh, destination(&spec, &spec.floating_ips[0])).is_none());
+        assert!(
+            without
+                .routing_api(ProviderKind::Ovh, destination(&spec, &spec.floating_ips[0]))
+                .is_none()
+        );
     }
 }

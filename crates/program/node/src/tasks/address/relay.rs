@@ -20,7 +20,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::{ClientTraffic, Relay, RelayKernel, Supervisor, can_keep, record_success};
+use twinsite_cluster_tasks::{
+    ClientTraffic, Relay, RelayKernel, Supervisor, can_keep, record_success,
+};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
 use twinsite_floating_ip::{HandshakeHold, IceCheckReader, boot_now};
@@ -68,14 +70,22 @@ pub(crate) struct HostRelay {
 
 /// Returns the addresses whose connections this host should be able to keep.
 pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
-    let ips = loaded.spec.floating_ips.iter().filter(|_| !loaded.node.keep_connections.0.is_zero());
-    ips.filter(|ip| can_keep(ip) && may_hold(loaded, ip)).map(|ip| ip.address)
+    let ips = loaded
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|_| !loaded.node.keep_connections.0.is_zero());
+    ips.filter(|ip| can_keep(ip) && may_hold(loaded, ip))
+        .map(|ip| ip.address)
 }
 
 /// Returns the addresses that `switchover --close` has moved to another node, and the closed entrances.
 pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<FloatingIpName> {
     let closed = state.floating_ips.iter().filter(|(ip, entry)| {
-        let owner = entry.owner.as_ref().filter(|owner| owner.node != me && entry.operation.is_none());
+        let owner = entry
+            .owner
+            .as_ref()
+            .filter(|owner| owner.node != me && entry.operation.is_none());
         owner
             .and_then(|owner| state.move_to(ip, owner))
             .is_some_and(|made| made.reason == Reason::OperatorClose)
@@ -94,15 +104,26 @@ impl HostRelay {
         runtime: &Handle,
     ) -> Self {
         let kernel = Arc::new(HostKernel::new(runtime.clone()));
-        let of_each_family = [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| relayed_addresses(loaded).find(is));
-        let tried = of_each_family.into_iter().flatten().try_for_each(|address| kernel.prepare(address));
+        let of_each_family =
+            [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| relayed_addresses(loaded).find(is));
+        let tried = of_each_family
+            .into_iter()
+            .flatten()
+            .try_for_each(|address| kernel.prepare(address));
         kernel.release();
         let obstacle = tried.err().map(|error| Arc::from(error.to_string()));
         if let Some(why) = &obstacle {
             tracing::warn!(%why, "planned moves will close this host's connections");
         }
-        let sockets = Arc::new(ProxySockets { proxy: proxy.clone(), kernel: Arc::clone(&kernel) });
-        let relay = Relay::new(loaded.me.id, Arc::clone(&kernel) as Arc<dyn RelayKernel>, sockets);
+        let sockets = Arc::new(ProxySockets {
+            proxy: proxy.clone(),
+            kernel: Arc::clone(&kernel),
+        });
+        let relay = Relay::new(
+            loaded.me.id,
+            Arc::clone(&kernel) as Arc<dyn RelayKernel>,
+            sockets,
+        );
         let spec = Arc::new(ArcSwap::from_pointee(loaded.spec.clone()));
         let dialer = PeerDialer {
             spec: Arc::clone(&spec),
@@ -111,18 +132,23 @@ impl HostRelay {
         };
         relay.configure(&loaded.spec);
         let (renewing, mut renewals) = (relay.clone(), credentials.subscribe());
-        runtime.spawn(supervisor.optional("the relay's renewal of links", async move {
-            while renewals.changed().await.is_ok() {
-                renewing.renew_links(boot_now());
-                record_success();
-            }
-        }));
-        // Without its timers, kept connections would hang. The node's exit resets them.
         runtime.spawn(
-            supervisor.permanent("the relay's timers", relay.clone().run::<TokioRuntime>(Arc::new(dialer))),
+            supervisor.optional("the relay's renewal of links", async move {
+                while renewals.changed().await.is_ok() {
+                    renewing.renew_links(boot_now());
+                    record_success();
+                }
+            }),
         );
-        runtime
-            .spawn(supervisor.optional("the relay's reader of packets", kernel.read_packets(relay.clone())));
+        // Without its timers, kept connections would hang. The node's exit resets them.
+        runtime.spawn(supervisor.permanent(
+            "the relay's timers",
+            relay.clone().run::<TokioRuntime>(Arc::new(dialer)),
+        ));
+        runtime.spawn(supervisor.optional(
+            "the relay's reader of packets",
+            kernel.read_packets(relay.clone()),
+        ));
         let limit = loaded.node.keep_connections.0;
         Self {
             relay,
@@ -145,9 +171,19 @@ impl HostRelay {
 
     /// Returns the connections and the relay, as the reconciler and the shutdown use them.
     pub(crate) fn traffic(&self) -> ClientTraffic {
-        let disabled = || self.obstacle.clone().unwrap_or_else(|| "keep_connections is 0".into());
-        let relay = self.is_enabled().then(|| self.relay.clone()).ok_or_else(disabled);
-        ClientTraffic { connections: Arc::new(self.clone()), relay }
+        let disabled = || {
+            self.obstacle
+                .clone()
+                .unwrap_or_else(|| "keep_connections is 0".into())
+        };
+        let relay = self
+            .is_enabled()
+            .then(|| self.relay.clone())
+            .ok_or_else(disabled);
+        ClientTraffic {
+            connections: Arc::new(self.clone()),
+            relay,
+        }
     }
 
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
@@ -158,21 +194,35 @@ impl HostRelay {
     /// Returns the number of connections that a reboot of this host would close, apart from those that it serves as an owner.
     pub(crate) fn carried(&self) -> u32 {
         let own = u32::try_from(self.relay.carried()).unwrap_or(u32::MAX);
-        self.predecessors.lock().values().fold(own, |sum, count| sum.saturating_add(*count))
+        self.predecessors
+            .lock()
+            .values()
+            .fold(own, |sum, count| sum.saturating_add(*count))
     }
 
     /// Forwards for the keeper at the other end of a connection, until it is excluded.
     pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>, keeper: NodeId) {
         let (connection, session) = stream.get_ref();
-        let (began, peer) =
-            (connection.accepted_at, credential(session.peer_certificates().unwrap_or_default()));
-        let Some(peer) = peer.filter(|_| self.is_enabled()) else { return };
+        let (began, peer) = (
+            connection.accepted_at,
+            credential(session.peer_certificates().unwrap_or_default()),
+        );
+        let Some(peer) = peer.filter(|_| self.is_enabled()) else {
+            return;
+        };
         let (relay, check) = (self.relay.clone(), self.credentials.membership().clone());
         self.runtime.spawn(async move {
-            if stream.get_mut().0.register_here().and_then(prefer_latency).is_ok()
+            if stream
+                .get_mut()
+                .0
+                .register_here()
+                .and_then(prefer_latency)
+                .is_ok()
                 && let Ok(stream) = CheckedStream::new(stream, peer, &check)
             {
-                relay.serve::<TokioRuntime>(relay_stream::channel(stream), keeper, Some(began)).await;
+                relay
+                    .serve::<TokioRuntime>(relay_stream::channel(stream), keeper, Some(began))
+                    .await;
             }
         });
     }
@@ -193,10 +243,18 @@ impl HostRelay {
     /// Makes new clients of the routed addresses wait, until [`Self::end_hold`] has found a successor's listeners.
     fn hold_handshakes(&self) {
         let spec = self.spec.load();
-        let routed = spec.floating_ips.iter().filter(|ip| ip.provider.is_routed() && can_keep(ip));
+        let routed = spec
+            .floating_ips
+            .iter()
+            .filter(|ip| ip.provider.is_routed() && can_keep(ip));
         let own = routed.filter(|ip| spec.candidates(ip).any(|node| node.id == self.me));
-        let ports: Vec<_> =
-            own.flat_map(|ip| ip.ports.iter().map(|port| SocketAddr::new(ip.address, *port))).collect();
+        let ports: Vec<_> = own
+            .flat_map(|ip| {
+                ip.ports
+                    .iter()
+                    .map(|port| SocketAddr::new(ip.address, *port))
+            })
+            .collect();
         if !ports.is_empty() {
             let warn = |error: &std::io::Error| tracing::warn!(%error, "new clients are refused until the reload ends");
             *self.hold.lock() = HandshakeHold::begin(ports).inspect_err(warn).ok();
@@ -205,7 +263,9 @@ impl HostRelay {
 
     /// Lets new clients in as soon as the successor listens. This process's listeners must have closed.
     pub(in crate::tasks) async fn end_hold(&self) {
-        let Some(hold) = self.hold.lock().take() else { return };
+        let Some(hold) = self.hold.lock().take() else {
+            return;
+        };
         let listens = async {
             while !hold.is_over() {
                 tokio::time::sleep(FLUSH_POLL).await;
@@ -221,7 +281,11 @@ impl HostRelay {
             tokio::time::sleep(LIMIT_INTERVAL).await;
             self.proxy.close_kept_idle(IDLE_GRACE);
             let state = shared.node.raft.state();
-            let is_here = |ip: &_| state.owner(ip).is_some_and(|owner| owner.node == shared.node.me);
+            let is_here = |ip: &_| {
+                state
+                    .owner(ip)
+                    .is_some_and(|owner| owner.node == shared.node.me)
+            };
             let closed = closed_addresses(&state, self.me);
             let is_closed = |ip: &_| closed.contains(ip);
             self.proxy
@@ -229,14 +293,18 @@ impl HostRelay {
                     ip.is_some_and(is_closed) || age > self.limit && !ip.is_some_and(is_here)
                 })
                 .await;
-            shared.node.faults.set(FaultKind::Relay, self.relay.fault().map(str::to_owned));
+            shared
+                .node
+                .faults
+                .set(FaultKind::Relay, self.relay.fault().map(str::to_owned));
             record_success();
         }
     }
 
     /// Records the connectivity checks of forwarded calls. It ends with the node, because a host has only one reader.
     pub(in crate::tasks) async fn read_ice_checks(self) {
-        let forwards = |spec: &ClusterSpec| spec.media.forward && spec.floating_ips.iter().any(can_keep);
+        let forwards =
+            |spec: &ClusterSpec| spec.media.forward && spec.floating_ips.iter().any(can_keep);
         while !(self.is_enabled() && forwards(&self.spec.load())) {
             tokio::time::sleep(FORWARDING_POLL).await;
         }

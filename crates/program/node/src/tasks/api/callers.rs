@@ -30,8 +30,14 @@ impl CallerAuthoriser {
     }
 
     /// Returns the principal of the caller's certificate, if it may call the public API.
-    pub(crate) fn caller(&self, certificates: &[CertificateDer<'_>]) -> Result<Principal, ApiError> {
-        self.raft.membership_check().check_chain(certificates).map_err(|it| self.denied(it, certificates))?;
+    pub(crate) fn caller(
+        &self,
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<Principal, ApiError> {
+        self.raft
+            .membership_check()
+            .check_chain(certificates)
+            .map_err(|it| self.denied(it, certificates))?;
         match caller(&self.cluster, certificates)? {
             // It is excluded only when it has left the Raft membership, but its rights end before that.
             Principal::Node(node) if self.raft.is_retired(node) => {
@@ -48,9 +54,14 @@ impl CallerAuthoriser {
                 return Ok(request); // the routes check HTTP/JSON calls before their bodies, and answer in that form
             }
             let certificates = request.peer_certs().unwrap_or_default();
-            match (port, self.raft.membership_check().check_chain(&certificates)) {
+            match (
+                port,
+                self.raft.membership_check().check_chain(&certificates),
+            ) {
                 (_, Ok(())) | (Port::Peer, Err(Exclusion::Removed(_))) => Ok(request),
-                (Port::Peer, Err(exclusion)) => Err(Status::permission_denied(exclusion.to_string())),
+                (Port::Peer, Err(exclusion)) => {
+                    Err(Status::permission_denied(exclusion.to_string()))
+                }
                 (Port::Api, Err(exclusion)) => Err(self.denied(exclusion, &certificates).into()),
             }
         }
@@ -67,6 +78,9 @@ impl CallerAuthoriser {
                 "run `twinsite credentials issue` on the host that has the cluster's folder to issue a new one"
             }
         };
-        ApiError::new(ErrorReason::PermissionDenied, format!("{exclusion}: {consequence}"))
+        ApiError::new(
+            ErrorReason::PermissionDenied,
+            format!("{exclusion}: {consequence}"),
+        )
     }
 }

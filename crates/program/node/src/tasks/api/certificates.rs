@@ -21,12 +21,17 @@ impl NodeBackend {
             })
         });
         let v1::ListExclusionsResponse { withdrawn, removed } = self.list_exclusions();
-        Ok(v1::ListCertificatesResponse { nodes: nodes.collect(), withdrawn, removed })
+        Ok(v1::ListCertificatesResponse {
+            nodes: nodes.collect(),
+            withdrawn,
+            removed,
+        })
     }
 
     /// Lists what this node refuses, and the removed nodes that are still leaving.
     pub(super) fn list_exclusions(&self) -> v1::ListExclusionsResponse {
-        let mut exclusions = Exclusions::clone(&self.shared.node.raft.membership_check().exclusions());
+        let mut exclusions =
+            Exclusions::clone(&self.shared.node.raft.membership_check().exclusions());
         exclusions.merge(&Exclusions::of(&self.shared.node.raft.state()));
         (&exclusions).into()
     }
@@ -37,12 +42,21 @@ impl NodeBackend {
         caller: &str,
         files: v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
-        let v1::InstallCertificateRequest { authority, certificate, key, dry_run } = files;
+        let v1::InstallCertificateRequest {
+            authority,
+            certificate,
+            key,
+            dry_run,
+        } = files;
         let new = TlsCredentials::from_pem(authority.into(), certificate.into(), key.into())
             .map_err(|error| ApiError::new(ErrorReason::InvalidArgument, error.to_string()))?;
         let credentials = self.shared.credentials.clone();
         let installed = tokio::task::spawn_blocking(move || {
-            if dry_run { credentials.check(&new) } else { credentials.install(&new) }
+            if dry_run {
+                credentials.check(&new)
+            } else {
+                credentials.install(&new)
+            }
         })
         .await;
         let status = installed
@@ -55,6 +69,9 @@ impl NodeBackend {
                 host.wait_for_renewed_links().await;
             }
         }
-        Ok(v1::InstallCertificateResponse { serial: status.serial.to_string(), ends_ms: status.ends.0 })
+        Ok(v1::InstallCertificateResponse {
+            serial: status.serial.to_string(),
+            ends_ms: status.ends.0,
+        })
     }
 }

@@ -14,18 +14,23 @@ pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
         floating_ip: explained.ip.to_string(),
         by_leader: explained.by_leader,
         owner: explained.owner.as_ref().and_then(|owner| {
-            let recorded = state.owner(&explained.ip).filter(|recorded| recorded.token == owner.token)?;
+            let recorded = state
+                .owner(&explained.ip)
+                .filter(|recorded| recorded.token == owner.token)?;
             Some(owner_explanation(owner, owner_to_pb(Some(state), recorded)))
         }),
-        moving: explained.moving.as_ref().map(|moving| v1::MovingExplanation {
-            operation: moving.operation.0,
-            kind: kind_to_pb(moving.kind).into(),
-            reason: reason_to_pb(moving.reason).into(),
-            target: moving.target.0,
-            target_name: state.node_name(moving.target),
-            step: moving.step.map_or(v1::Step::Unspecified, step_to_pb).into(),
-            waiting_for: moving.waiting_for.clone(),
-        }),
+        moving: explained
+            .moving
+            .as_ref()
+            .map(|moving| v1::MovingExplanation {
+                operation: moving.operation.0,
+                kind: kind_to_pb(moving.kind).into(),
+                reason: reason_to_pb(moving.reason).into(),
+                target: moving.target.0,
+                target_name: state.node_name(moving.target),
+                step: moving.step.map_or(v1::Step::Unspecified, step_to_pb).into(),
+                waiting_for: moving.waiting_for.clone(),
+            }),
         quiet: explained.quiet.iter().map(quiet).collect(),
         failover: Some(forecast(state, &explained.failover)),
         candidates: explained
@@ -47,7 +52,11 @@ pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
 
 /// Adapts an explanation for a lost quorum: no decisions are made, and the nodes' reports are stale.
 pub(crate) fn without_quorum(explanation: v1::Explanation, why: String) -> v1::Explanation {
-    let quiet = v1::QuietReason { code: "no-quorum".to_owned(), text: why, rules: Vec::new() };
+    let quiet = v1::QuietReason {
+        code: "no-quorum".to_owned(),
+        text: why,
+        rules: Vec::new(),
+    };
     v1::Explanation {
         failover: Some(v1::Forecast {
             possible: Some(false),
@@ -65,8 +74,16 @@ fn owner_explanation(owner: &OwnerExplanation, wire: v1::Owner) -> v1::OwnerExpl
     v1::OwnerExplanation {
         owner: Some(wire),
         operation: made_by.map_or(0, |(operation, _, _)| operation.0),
-        kind: made_by.map_or(v1::OperationKind::Unspecified, |(_, kind, _)| kind_to_pb(kind)).into(),
-        reason: made_by.map_or(v1::MoveReason::Unspecified, |(_, _, reason)| reason_to_pb(reason)).into(),
+        kind: made_by
+            .map_or(v1::OperationKind::Unspecified, |(_, kind, _)| {
+                kind_to_pb(kind)
+            })
+            .into(),
+        reason: made_by
+            .map_or(v1::MoveReason::Unspecified, |(_, _, reason)| {
+                reason_to_pb(reason)
+            })
+            .into(),
         last_grant_age_ms: owner.last_grant_age.map(millis),
         heard: owner.heard,
     }
@@ -141,7 +158,11 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
         }
         NoMoveReason::Proposing => ("proposing", "a decision is being committed".to_owned(), &[]),
     };
-    v1::QuietReason { code: code.to_owned(), text, rules: rules.iter().map(rule).collect() }
+    v1::QuietReason {
+        code: code.to_owned(),
+        text,
+        rules: rules.iter().map(rule).collect(),
+    }
 }
 
 fn rule(result: &RuleResult) -> v1::RuleResult {
@@ -156,10 +177,16 @@ fn rule(result: &RuleResult) -> v1::RuleResult {
 fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
     match forecast {
         Forecast::Unknown => v1::Forecast::default(),
-        Forecast::Impossible { why, .. } => {
-            v1::Forecast { possible: Some(false), why_not: why.clone(), ..v1::Forecast::default() }
-        }
-        Forecast::Possible { target, after_crash, after_silence } => v1::Forecast {
+        Forecast::Impossible { why, .. } => v1::Forecast {
+            possible: Some(false),
+            why_not: why.clone(),
+            ..v1::Forecast::default()
+        },
+        Forecast::Possible {
+            target,
+            after_crash,
+            after_silence,
+        } => v1::Forecast {
             possible: Some(true),
             target: target.0,
             target_name: state.node_name(*target),
@@ -177,7 +204,9 @@ pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
     let moves_media = state.spec.as_ref().is_some_and(|spec| {
         let address = spec.floating_ip(&plan.ip).map(|ip| ip.address);
-        spec.sites.iter().any(|site| address.is_some() && state.expected_announcement(&site.name) == address)
+        spec.sites
+            .iter()
+            .any(|site| address.is_some() && state.expected_announcement(&site.name) == address)
     });
     v1::Plan {
         moves_media,
@@ -195,7 +224,11 @@ pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
             })
             .collect(),
         rules: plan.rules.iter().map(rule).collect(),
-        refusal: plan.refusal.as_ref().map(|refusal| refusal.with_names(state)).unwrap_or_default(),
+        refusal: plan
+            .refusal
+            .as_ref()
+            .map(|refusal| refusal.with_names(state))
+            .unwrap_or_default(),
         predicted_outage_ms: millis(plan.predicted_outage.about),
         predicted_from_moves: plan.predicted_outage.moves,
         rooms: plan.rooms,
@@ -203,8 +236,16 @@ pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
         streams: plan.streams,
         keeps_connections: plan.keeps_connections,
         stranded_tunnels: plan.stranded_tunnels,
-        failed_relays: plan.failed_relays.iter().map(|node| name(Some(*node))).collect(),
-        carried_connections: plan.keepers.iter().map(|(node, count)| (name(Some(*node)), *count)).collect(),
+        failed_relays: plan
+            .failed_relays
+            .iter()
+            .map(|node| name(Some(*node)))
+            .collect(),
+        carried_connections: plan
+            .keepers
+            .iter()
+            .map(|(node, count)| (name(Some(*node)), *count))
+            .collect(),
     }
 }
 
@@ -234,22 +275,26 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
             ErrorReason::UnknownNode
         }
         OperatorRefusal::UnknownSite(_) => ErrorReason::UnknownSite,
-        OperatorRefusal::OperationRunning(_) | OperatorRefusal::Deciding(_) => ErrorReason::AlreadyMoving,
+        OperatorRefusal::OperationRunning(_) | OperatorRefusal::Deciding(_) => {
+            ErrorReason::AlreadyMoving
+        }
         OperatorRefusal::NoOperation(_) => ErrorReason::NotMoving,
         OperatorRefusal::AlreadyOwner(_) => ErrorReason::AlreadyOwner,
         OperatorRefusal::NoCandidate(_) => ErrorReason::NoCandidate,
         OperatorRefusal::OwnerNotHeard(_) => ErrorReason::OwnerNotHeard,
         OperatorRefusal::RulesFailed(_) => ErrorReason::RuleForbids,
-        OperatorRefusal::NoDrill | OperatorRefusal::Refused(Refusal::NoSuchDrill(_)) => ErrorReason::NoDrill,
+        OperatorRefusal::NoDrill | OperatorRefusal::Refused(Refusal::NoSuchDrill(_)) => {
+            ErrorReason::NoDrill
+        }
         OperatorRefusal::Refused(Refusal::DrillRunning(_)) => ErrorReason::DrillRunning,
         OperatorRefusal::Unwell(_) | OperatorRefusal::Refused(Refusal::DrillBlocked(_)) => {
             ErrorReason::DrillBlocked
         }
         OperatorRefusal::LeaderYoung | OperatorRefusal::NotDone => ErrorReason::Unavailable,
         OperatorRefusal::OutcomeUnknown => ErrorReason::OutcomeUnknown,
-        OperatorRefusal::Refused(Refusal::RevisionMismatch { .. } | Refusal::ObjectChanged { .. }) => {
-            ErrorReason::RevisionMismatch
-        }
+        OperatorRefusal::Refused(
+            Refusal::RevisionMismatch { .. } | Refusal::ObjectChanged { .. },
+        ) => ErrorReason::RevisionMismatch,
         OperatorRefusal::Refused(Refusal::RequestIdReused(_)) => ErrorReason::RequestIdReused,
         OperatorRefusal::Refused(Refusal::UnknownUpstream(_)) => ErrorReason::UnknownUpstream,
         OperatorRefusal::Refused(_)

@@ -15,7 +15,10 @@ use twinsite_model::State;
 const PROBE_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the controller's summary; `None` unless this node leads.
-pub(crate) async fn summary(controller_task: &ControllerHandle, state: Arc<State>) -> Option<Summary> {
+pub(crate) async fn summary(
+    controller_task: &ControllerHandle,
+    state: Arc<State>,
+) -> Option<Summary> {
     let look = move |controller: &Controller| {
         controller.summary(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
     };
@@ -29,7 +32,10 @@ pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
     }
     let state = shared.node.raft.state();
     let summary = summary(&shared.node.controller_task, Arc::clone(&state)).await?;
-    let has_quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
+    let has_quorum = shared
+        .node
+        .quorum
+        .is_known::<TokioRuntime>(&timing(&shared.node.raft));
     Some(if has_quorum {
         headline_to_pb(&state, &summary)
     } else {
@@ -40,10 +46,11 @@ pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
 /// Returns what follows from a lost quorum, by this node's own observations.
 pub(crate) fn quorum_loss(shared: &NodeShared, state: &State) -> QuorumLossText {
     let (node, results) = (&shared.node, Arc::clone(&shared.outside.answers().borrow()));
-    let probes = state
-        .cluster()
-        .into_iter()
-        .flat_map(|cluster| results.iter().map(|(ip, it)| (ip.clone(), it.view(cluster))));
+    let probes = state.cluster().into_iter().flat_map(|cluster| {
+        results
+            .iter()
+            .map(|(ip, it)| (ip.clone(), it.view(cluster)))
+    });
     let voters = node.raft.status().borrow().voters().collect();
     let loss = QuorumLoss {
         me: node.me,

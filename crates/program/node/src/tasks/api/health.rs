@@ -33,9 +33,16 @@ impl NodeBackend {
             Some(Contact::Silent) | None => Some(false),
         };
 
-        let alarms = self.shared.node.controller_task.inspect(Controller::alarms).await.unwrap_or_default();
+        let alarms = self
+            .shared
+            .node
+            .controller_task
+            .inspect(Controller::alarms)
+            .await
+            .unwrap_or_default();
         let state = self.shared.node.raft.state();
-        let summary = headline::summary(&self.shared.node.controller_task, Arc::clone(&state)).await;
+        let summary =
+            headline::summary(&self.shared.node.controller_task, Arc::clone(&state)).await;
         let status = self.shared.node.raft.status().borrow().clone();
         let name = |node: NodeId| state.node_name(node);
         let members = status.members.iter().map(|(node, member)| v1::Member {
@@ -49,25 +56,41 @@ impl NodeBackend {
             matched: member.matched.map(|index| index.0),
         });
         let voters: Vec<_> = status.voters().collect();
-        let knows_voters = !contacts.is_empty() && voters.iter().all(|voter| is_heard(voter).is_some());
+        let knows_voters =
+            !contacts.is_empty() && voters.iter().all(|voter| is_heard(voter).is_some());
         let tolerated = knows_voters.then(|| {
             let is_faulty = |voter| report(voter).is_some_and(NodeReport::may_miss_elections);
-            let alive =
-                voters.iter().filter(|voter| is_heard(voter) == Some(true) && !is_faulty(voter)).count();
+            let alive = voters
+                .iter()
+                .filter(|voter| is_heard(voter) == Some(true) && !is_faulty(voter))
+                .count();
             u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
         });
-        let leader = status.leader.and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
+        let leader = status
+            .leader
+            .and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
         let mut peers = self.shared.node.reachable_nodes();
         peers.remove(&self.shared.node.me);
         let link = |node: &NodeId| {
-            let round_trip_us = u64::try_from(self.shared.node.peers.round_trip(*node)?.as_micros()).ok()?;
-            Some(v1::Link { node: node.0, node_name: name(*node), round_trip_us })
+            let round_trip_us =
+                u64::try_from(self.shared.node.peers.round_trip(*node)?.as_micros()).ok()?;
+            Some(v1::Link {
+                node: node.0,
+                node_name: name(*node),
+                round_trip_us,
+            })
         };
         // Without a quorum, no leader can tell why the others refuse this node.
-        let isolation = self.shared.readiness.get().err().filter(|why| !why.is_empty() && !self.quorum().0);
+        let isolation = self
+            .shared
+            .readiness
+            .get()
+            .err()
+            .filter(|why| !why.is_empty() && !self.quorum().0);
         let mut health = reported_health(&state, &contacts, summary.as_ref(), &alarms);
         if !self.quorum().0 {
-            let (headline, problem) = quorum_loss_to_pb(&headline::quorum_loss(&self.shared, &state));
+            let (headline, problem) =
+                quorum_loss_to_pb(&headline::quorum_loss(&self.shared, &state));
             health.headline = Some(headline);
             // A node that has joined no cluster knows no voters.
             health.problems = Vec::from_iter((!voters.is_empty()).then_some(problem));
@@ -77,13 +100,22 @@ impl NodeBackend {
             node_name: self.shared.name.to_string(),
             leader: status.leader.map(|leader| leader.0),
             leader_name: status.leader.map(name).unwrap_or_default(),
-            leader_address: leader.map(|leader| leader.api.to_string()).unwrap_or_default(),
+            leader_address: leader
+                .map(|leader| leader.api.to_string())
+                .unwrap_or_default(),
             term: status.term,
             members: members.collect(),
             tolerated_failures: tolerated,
             hears: peers.iter().map(|node| node.0).collect(),
             links: peers.iter().filter_map(link).collect(),
-            diagnosis: self.shared.node.faults.all().into_values().chain(isolation).collect(),
+            diagnosis: self
+                .shared
+                .node
+                .faults
+                .all()
+                .into_values()
+                .chain(isolation)
+                .collect(),
             ..health
         }
     }
@@ -96,15 +128,24 @@ pub fn reported_health(
     summary: Option<&Summary>,
     alarms: &[Alarm],
 ) -> v1::ClusterHealth {
-    let reports: Vec<_> = contacts.values().cloned().filter_map(Contact::heard).collect();
+    let reports: Vec<_> = contacts
+        .values()
+        .cloned()
+        .filter_map(Contact::heard)
+        .collect();
     let unknown = || v1::Headline {
         severity: v1::Severity::Unknown.into(),
         text: "Only the leader knows whether clients are served".to_owned(),
     };
     v1::ClusterHealth {
         headline: Some(summary.map_or_else(unknown, |summary| headline_to_pb(state, summary))),
-        problems: summary.map(|summary| problems_to_pb(state, summary, alarms)).unwrap_or_default(),
-        alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &|node| state.node_name(node))).collect(),
+        problems: summary
+            .map(|summary| problems_to_pb(state, summary, alarms))
+            .unwrap_or_default(),
+        alarms: alarms
+            .iter()
+            .map(|alarm| alarm_to_pb(alarm, &|node| state.node_name(node)))
+            .collect(),
         truths: reported::truths(state, &reports, summary),
         redis_problems: reported::redis_problems(state, contacts),
         redis: reported::redis_servers(state, &reports),
@@ -115,15 +156,29 @@ pub fn reported_health(
 fn alarm_to_pb(alarm: &Alarm, name: NodeNameLookup<'_>) -> v1::Alarm {
     let (title, remedy) = describe_alarm(alarm, name);
     let (consequence, remedy) = (consequence(alarm).to_owned(), remedy.to_owned());
-    let severity = if alarm.is_critical() { v1::Severity::Critical } else { v1::Severity::Warning };
-    v1::Alarm { name: alarm.as_str().to_owned(), title, consequence, remedy, severity: severity.into() }
+    let severity = if alarm.is_critical() {
+        v1::Severity::Critical
+    } else {
+        v1::Severity::Warning
+    };
+    v1::Alarm {
+        name: alarm.as_str().to_owned(),
+        title,
+        consequence,
+        remedy,
+        severity: severity.into(),
+    }
 }
 
 /// Reports the server and each service as serving while this node has a quorum. Never returns.
 pub(crate) async fn report_serving_status(backend: Arc<NodeBackend>, reporter: HealthReporter) {
     let (names, mut reported) = (service_names(), None);
     loop {
-        let status = if backend.quorum().0 { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let status = if backend.quorum().0 {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
+        };
         if reported.replace(status) != Some(status) {
             for name in names.iter().map(String::as_str).chain([""]) {
                 reporter.set_service_status(name, status).await;

@@ -32,24 +32,46 @@ impl NodeBackend {
         request: v1::CheckHostsRequest,
         wanted: Option<ClusterSpec>,
     ) -> Vec<v1::HostCheck> {
-        let Some(spec) = self.shared.node.raft.state().spec_as_written().cloned() else { return Vec::new() };
-        let limit = if request.test_notifications { NOTIFY_TIMEOUT } else { REPORT_TIMEOUT };
+        let Some(spec) = self.shared.node.raft.state().spec_as_written().cloned() else {
+            return Vec::new();
+        };
+        let limit = if request.test_notifications {
+            NOTIFY_TIMEOUT
+        } else {
+            REPORT_TIMEOUT
+        };
         let (reachable, wanted) = (self.shared.node.reachable_nodes(), wanted.map(Arc::new));
-        let nodes = spec.nodes.iter().filter(|node| !request.local || node.id == self.shared.node.me);
+        let nodes = spec
+            .nodes
+            .iter()
+            .filter(|node| !request.local || node.id == self.shared.node.me);
         let checks = nodes.map(async |node| {
             let check = async {
                 if node.id == self.shared.node.me {
-                    self.check_host(Arc::clone(&spec), wanted.clone(), request.test_notifications).await
+                    self.check_host(
+                        Arc::clone(&spec),
+                        wanted.clone(),
+                        request.test_notifications,
+                    )
+                    .await
                 } else if reachable.contains(&node.id) {
                     self.ask_host(node, &request, limit).await
                 } else {
                     Err("it does not respond".to_owned())
                 }
             };
-            let check =
-                timeout(limit, check).await.unwrap_or_else(|_| Err("it did not report in time".to_owned()));
-            let check = check.unwrap_or_else(|error| v1::HostCheck { error, ..v1::HostCheck::default() });
-            v1::HostCheck { node: node.id.0, node_name: node.name.to_string(), ..check }
+            let check = timeout(limit, check)
+                .await
+                .unwrap_or_else(|_| Err("it did not report in time".to_owned()));
+            let check = check.unwrap_or_else(|error| v1::HostCheck {
+                error,
+                ..v1::HostCheck::default()
+            });
+            v1::HostCheck {
+                node: node.id.0,
+                node_name: node.name.to_string(),
+                ..check
+            }
         });
         join_all(checks).await
     }
@@ -60,9 +82,17 @@ impl NodeBackend {
         request: &v1::CheckHostsRequest,
         limit: Duration,
     ) -> Result<v1::HostCheck, String> {
-        let client = Client::new(self.access.options(vec![node.api])).map_err(|error| error.message)?;
-        let response =
-            client.check_hosts(v1::CheckHostsRequest { local: true, ..request.clone() }, limit).await;
+        let client =
+            Client::new(self.access.options(vec![node.api])).map_err(|error| error.message)?;
+        let response = client
+            .check_hosts(
+                v1::CheckHostsRequest {
+                    local: true,
+                    ..request.clone()
+                },
+                limit,
+            )
+            .await;
         response
             .map_err(|error| error.message)?
             .hosts
@@ -78,7 +108,11 @@ impl NodeBackend {
     ) -> Result<v1::HostCheck, String> {
         // A hung file system keeps at most one thread.
         let turn = Arc::clone(&self.host_check).lock_owned().await;
-        let (shared, config, known) = (Arc::clone(&self.shared), Arc::clone(&self.config), Arc::clone(&spec));
+        let (shared, config, known) = (
+            Arc::clone(&self.shared),
+            Arc::clone(&self.config),
+            Arc::clone(&spec),
+        );
         let checked = wanted.clone();
         let inspected = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -86,7 +120,9 @@ impl NodeBackend {
         });
         let probed = match &wanted {
             Some(wanted) => {
-                super::new_addresses::probe(&self.shared, &self.config.dial, &spec, wanted).boxed().await
+                super::new_addresses::probe(&self.shared, &self.config.dial, &spec, wanted)
+                    .boxed()
+                    .await
             }
             None => Default::default(),
         };
@@ -100,13 +136,27 @@ impl NodeBackend {
 
     async fn send_tests(&self, spec: &ClusterSpec) -> Vec<v1::TestDelivery> {
         let message = test_message(spec.cluster.clone(), self.shared.name.clone());
-        let delivery =
-            |target, error: Option<_>| v1::TestDelivery { target, error: error.unwrap_or_default() };
-        let sent = NotificationTarget::all(&self.config.notify).into_iter().map(async |target| {
-            delivery(target.name(), target.deliver(&message).await.err().map(|error| error.to_string()))
-        });
+        let delivery = |target, error: Option<_>| v1::TestDelivery {
+            target,
+            error: error.unwrap_or_default(),
+        };
+        let sent = NotificationTarget::all(&self.config.notify)
+            .into_iter()
+            .map(async |target| {
+                delivery(
+                    target.name(),
+                    target
+                        .deliver(&message)
+                        .await
+                        .err()
+                        .map(|error| error.to_string()),
+                )
+            });
         let beats = self.config.notify.heartbeat.iter().map(async |heartbeat| {
-            let error = send_heartbeat(heartbeat).await.err().map(|error| error.to_string());
+            let error = send_heartbeat(heartbeat)
+                .await
+                .err()
+                .map(|error| error.to_string());
             delivery("the heartbeat monitor".to_owned(), error)
         });
         let (sent, beats) = tokio::join!(join_all(sent), join_all(beats));
@@ -122,25 +172,46 @@ fn inspect(
     wanted: Option<&ClusterSpec>,
 ) -> v1::HostCheck {
     let now = obstacles(config, spec, shared.node.me);
-    let mut later = wanted.map(|wanted| obstacles(config, wanted, shared.node.me)).unwrap_or_default();
+    let mut later = wanted
+        .map(|wanted| obstacles(config, wanted, shared.node.me))
+        .unwrap_or_default();
     // A fault that exists already must not block a repair, or an unrelated change.
     later.retain(|ip, why| now.get(ip) != Some(why));
-    let routes = spec.routes.iter().filter(|_| shared.proxy.is_some() && wanted.is_none());
-    let roots = routes.filter_map(|route| Some((route.name.as_str(), &*route.files.as_ref()?.root)));
-    let heartbeat = config.notify.heartbeat.iter().map(|_| "heartbeat".to_owned());
-    let unable = now.iter().map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
-    let no_relay = shared.relay.as_ref().and_then(|host| host.obstacle.as_ref());
+    let routes = spec
+        .routes
+        .iter()
+        .filter(|_| shared.proxy.is_some() && wanted.is_none());
+    let roots =
+        routes.filter_map(|route| Some((route.name.as_str(), &*route.files.as_ref()?.root)));
+    let heartbeat = config
+        .notify
+        .heartbeat
+        .iter()
+        .map(|_| "heartbeat".to_owned());
+    let unable = now
+        .iter()
+        .map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
+    let no_relay = shared
+        .relay
+        .as_ref()
+        .and_then(|host| host.obstacle.as_ref());
     let no_relay = no_relay.map(|why| format!("closes its connections in a planned move: {why}"));
     v1::HostCheck {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        notification_targets: local_targets(&config.notify).keys().into_iter().chain(heartbeat).collect(),
+        notification_targets: local_targets(&config.notify)
+            .keys()
+            .into_iter()
+            .chain(heartbeat)
+            .collect(),
         credentials: credentials(shared, config),
         route_files: route_digests(roots, digest).collect(),
         setup_problems: unusable_targets(shared, config, spec)
             .chain(missing_vote(shared, spec))
             .chain(no_relay)
             .collect(),
-        faults: unable.chain(shared.node.faults.all().into_values()).collect(),
+        faults: unable
+            .chain(shared.node.faults.all().into_values())
+            .collect(),
         obstacles: later.into_iter().collect(),
         bootstrap: config.bootstrap && read_node(&config.file).map_or(true, |now| now.bootstrap),
         margins: Some(margins(shared, spec)),
@@ -150,11 +221,14 @@ fn inspect(
 
 fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
     let measured = shared.node.margins.measured(boot_now());
-    let farthest =
-        measured.farthest_voter.and_then(|(voter, time)| Some((spec.node(voter)?.name.to_string(), time)));
+    let farthest = measured
+        .farthest_voter
+        .and_then(|(voter, time)| Some((spec.node(voter)?.name.to_string(), time)));
     let (farthest_voter, round_trip) = farthest.unwrap_or_default();
-    let buckets =
-        measured.renewal_delays.into_iter().map(|(max_ms, count)| v1::DelayBucket { max_ms, count });
+    let buckets = measured
+        .renewal_delays
+        .into_iter()
+        .map(|(max_ms, count)| v1::DelayBucket { max_ms, count });
     v1::TimingMargins {
         period_ms: measured.period.as_millis() as u64,
         renewal_delays: buckets.collect(),
@@ -174,7 +248,10 @@ fn credentials(shared: &NodeShared, config: &NodeConfig) -> Vec<String> {
         ("provider.dns", clients.dns.is_some()),
         ("redis.password", has_password),
     ];
-    all.into_iter().filter(|(_, is_there)| *is_there).map(|(name, _)| name.to_owned()).collect()
+    all.into_iter()
+        .filter(|(_, is_there)| *is_there)
+        .map(|(name, _)| name.to_owned())
+        .collect()
 }
 
 fn unusable_targets(
@@ -183,18 +260,27 @@ fn unusable_targets(
     spec: &ClusterSpec,
 ) -> impl Iterator<Item = String> + use<> {
     let message = test_message(spec.cluster.clone(), shared.name.clone());
-    NotificationTarget::all(&config.notify).into_iter().filter_map(move |target| {
-        let error = target.validate(&message).err()?;
-        Some(format!("cannot notify {}: {error}; repair that, and restart its node", target.name()))
-    })
+    NotificationTarget::all(&config.notify)
+        .into_iter()
+        .filter_map(move |target| {
+            let error = target.validate(&message).err()?;
+            Some(format!(
+                "cannot notify {}: {error}; repair that, and restart its node",
+                target.name()
+            ))
+        })
 }
 
 /// Returns why a new node has no vote, if it does not reach the voters.
 fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
-    let (voters, reachable): (Vec<_>, _) =
-        (shared.node.raft.status().borrow().voters().collect(), shared.node.reachable_nodes());
-    let missing =
-        voters.iter().filter(|voter| !reachable.contains(voter)).filter_map(|voter| spec.node(*voter));
+    let (voters, reachable): (Vec<_>, _) = (
+        shared.node.raft.status().borrow().voters().collect(),
+        shared.node.reachable_nodes(),
+    );
+    let missing = voters
+        .iter()
+        .filter(|voter| !reachable.contains(voter))
+        .filter_map(|voter| spec.node(*voter));
     let missing: Vec<_> = missing.map(|node| node.name.as_str()).collect();
     (spec.node(shared.node.me)?.kind.votes() && !voters.contains(&shared.node.me) && !missing.is_empty())
         .then(|| {
@@ -208,18 +294,30 @@ fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
 /// Returns what would keep this host from serving each address that its node may own.
 fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<String, String> {
     let listeners = HostListeners::read().unwrap_or_default();
-    let unusable = check_certificates(&spec.certificates).into_iter().filter_map(|finding| match finding {
-        CertificateFinding::Unusable(why) => Some(why),
-        CertificateFinding::EndsSoon(_) => None,
-    });
+    let unusable = check_certificates(&spec.certificates)
+        .into_iter()
+        .filter_map(|finding| match finding {
+            CertificateFinding::Unusable(why) => Some(why),
+            CertificateFinding::EndsSoon(_) => None,
+        });
     let unusable: Vec<_> = unusable.collect();
-    let no_certificate =
-        unusable.first().filter(|_| spec.acme.is_none() && unusable.len() == spec.certificates.len());
+    let no_certificate = unusable
+        .first()
+        .filter(|_| spec.acme.is_none() && unusable.len() == spec.certificates.len());
     let found = eligible_ips(spec, me).filter_map(|ip| {
-        let interface = config.interface(ip).and_then(|interface| obstacle(ip.address, &interface));
-        let port = || taken_ports(ip, &listeners, HostListener::program).into_iter().next();
+        let interface = config
+            .interface(ip)
+            .and_then(|interface| obstacle(ip.address, &interface));
+        let port = || {
+            taken_ports(ip, &listeners, HostListener::program)
+                .into_iter()
+                .next()
+        };
         let certificate = || no_certificate.filter(|_| !ip.tls_ports.is_empty()).cloned();
-        Some((ip.name.to_string(), interface.or_else(port).or_else(certificate)?))
+        Some((
+            ip.name.to_string(),
+            interface.or_else(port).or_else(certificate)?,
+        ))
     });
     found.collect()
 }
@@ -231,7 +329,10 @@ fn route_digests<'r>(
 ) -> impl Iterator<Item = (String, String)> {
     let mut known = BTreeMap::new();
     roots.filter_map(move |(route, root)| {
-        Some((route.to_owned(), known.entry(root).or_insert_with(|| digest(root)).clone()?))
+        Some((
+            route.to_owned(),
+            known.entry(root).or_insert_with(|| digest(root)).clone()?,
+        ))
     })
 }
 
@@ -245,11 +346,17 @@ fn digest(root: &Path) -> Option<String> {
             if metadata.is_dir() {
                 folders.push(entry.path());
             } else {
-                files.insert(entry.path().strip_prefix(root).ok()?.to_owned(), metadata.len());
+                files.insert(
+                    entry.path().strip_prefix(root).ok()?.to_owned(),
+                    metadata.len(),
+                );
             }
         }
     }
-    Some(format!("{:08x}", crc32c::crc32c(&serde_json::to_vec(&files).ok()?)))
+    Some(format!(
+        "{:08x}",
+        crc32c::crc32c(&serde_json::to_vec(&files).ok()?)
+    ))
 }
 
 #[cfg(test)]
@@ -259,14 +366,26 @@ mod tests {
 
     #[test]
     fn a_folder_of_many_routes_is_read_once() {
-        let roots = [("a", "/www"), ("b", "/large"), ("c", "/www"), ("d", "/large")];
+        let roots = [
+            ("a", "/www"),
+            ("b", "/large"),
+            ("c", "/www"),
+            ("d", "/large"),
+        ];
         let mut reads = 0;
-        let digests =
-            route_digests(roots.into_iter().map(|(route, root)| (route, Path::new(root))), |root| {
+        let digests = route_digests(
+            roots
+                .into_iter()
+                .map(|(route, root)| (route, Path::new(root))),
+            |root| {
                 reads += 1;
                 (root == Path::new("/www")).then(|| "digest".to_owned())
-            });
-        assert_eq!(digests.map(|(route, _)| route).collect::<Vec<_>>(), ["a", "c"]);
+            },
+        );
+        assert_eq!(
+            digests.map(|(route, _)| route).collect::<Vec<_>>(),
+            ["a", "c"]
+        );
         assert_eq!(reads, 2);
     }
 

@@ -28,11 +28,16 @@ impl NodeBackend {
         let revision = if state.retired_nodes.contains(&node) {
             state.revision
         } else {
-            self.wait_for_earlier_change(began + EARLIER_CHANGE_TIMEOUT).await?;
+            self.wait_for_earlier_change(began + EARLIER_CHANGE_TIMEOUT)
+                .await?;
             let is_own = node == self.shared.node.me;
-            self.exclude(caller, mutation, OperatorAction::RemoveNode(node), is_own).await?
+            self.exclude(caller, mutation, OperatorAction::RemoveNode(node), is_own)
+                .await?
         };
-        Ok((revision, !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await))
+        Ok((
+            revision,
+            !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await,
+        ))
     }
 
     /// Withdraws a certificate. A voter that uses it still counts for the size of the quorum, but has no vote.
@@ -44,8 +49,16 @@ impl NodeBackend {
         reason: String,
     ) -> Result<Revision, ApiError> {
         self.require_leader()?;
-        let is_own = self.shared.credentials.view().is_some_and(|own| own.serial == serial);
-        let action = OperatorAction::WithdrawCertificate { serial, reason, is_used_by_leader: is_own };
+        let is_own = self
+            .shared
+            .credentials
+            .view()
+            .is_some_and(|own| own.serial == serial);
+        let action = OperatorAction::WithdrawCertificate {
+            serial,
+            reason,
+            is_used_by_leader: is_own,
+        };
         self.exclude(caller, mutation, action, is_own).await
     }
 
@@ -58,7 +71,10 @@ impl NodeBackend {
         is_own: bool,
     ) -> Result<Revision, ApiError> {
         if is_own && !mutation.dry_run {
-            let dry_run = Mutation { dry_run: true, ..mutation.clone() };
+            let dry_run = Mutation {
+                dry_run: true,
+                ..mutation.clone()
+            };
             self.change(caller, dry_run, action.clone()).await?;
             self.leave_to_next_leader().await?;
         }
@@ -82,7 +98,9 @@ impl NodeBackend {
         let mut status = raft.status();
         let ended = status.wait_for(|status| {
             let state = raft.state();
-            let is_leaving = status.voters().any(|voter| state.retired_nodes.contains(&voter));
+            let is_leaving = status
+                .voters()
+                .any(|voter| state.retired_nodes.contains(&voter));
             !status.is_changing && !is_leaving
         });
 
@@ -99,7 +117,8 @@ impl NodeBackend {
     /// Waits up to `until` for a node to leave the Raft membership. Returns whether it has.
     async fn is_gone(&self, node: NodeId, until: Instant) -> bool {
         let mut status = self.shared.node.raft.status();
-        let gone = status.wait_for(|status| !status.is_changing && !status.members.contains_key(&node));
+        let gone =
+            status.wait_for(|status| !status.is_changing && !status.members.contains_key(&node));
         matches!(timeout_at(until, gone).await, Ok(Ok(_)))
     }
 
@@ -109,10 +128,19 @@ impl NodeBackend {
         let status = self.shared.node.raft.status();
         let status = status.borrow();
         let members = status.members.keys().copied();
-        let named = state.spec.iter().flat_map(|spec| &spec.nodes).map(|node| node.id);
+        let named = state
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.nodes)
+            .map(|node| node.id);
         let exclusions = self.shared.node.raft.membership_check().exclusions();
-        let used =
-            state.retired_nodes.iter().chain(exclusions.removed.keys()).copied().chain(named).chain(members);
+        let used = state
+            .retired_nodes
+            .iter()
+            .chain(exclusions.removed.keys())
+            .copied()
+            .chain(named)
+            .chain(members);
         NodeId(used.map(|node| node.0).max().unwrap_or(0) + 1)
     }
 }

@@ -24,20 +24,46 @@ pub(super) async fn probe(
     known: &ClusterSpec,
     wanted: &ClusterSpec,
 ) -> (Results, Results) {
-    let present: BTreeMap<_, _> =
-        known.upstreams.iter().map(|it| (&it.name, UpstreamTarget::of(it))).collect();
-    let targets = wanted.upstreams.iter().filter(|_| shared.proxy.is_some()).map(UpstreamTarget::of);
-    let new =
-        targets.filter(|target| known.health != wanted.health || present.get(&target.name) != Some(target));
+    let present: BTreeMap<_, _> = known
+        .upstreams
+        .iter()
+        .map(|it| (&it.name, UpstreamTarget::of(it)))
+        .collect();
+    let targets = wanted
+        .upstreams
+        .iter()
+        .filter(|_| shared.proxy.is_some())
+        .map(UpstreamTarget::of);
+    let new = targets.filter(|target| {
+        known.health != wanted.health || present.get(&target.name) != Some(target)
+    });
     let upstreams = new.take(UPSTREAMS_MAX).map(async |target| {
         let name = target.name.to_string();
-        (name, shared.probes.probe_once(&wanted.health, target, TIMEOUT).await.err().unwrap_or_default())
+        (
+            name,
+            shared
+                .probes
+                .probe_once(&wanted.health, target, TIMEOUT)
+                .await
+                .err()
+                .unwrap_or_default(),
+        )
     });
     let connector = Connector::new(dial.clone());
     let others = wanted.nodes.iter().filter(|node| node.id != shared.node.me);
-    let moved = others.filter(|node| known.node(node.id).is_some_and(|former| former.peer != node.peer));
+    let moved = others.filter(|node| {
+        known
+            .node(node.id)
+            .is_some_and(|former| former.peer != node.peer)
+    });
     let peers = moved.map(async |node| {
-        (node.name.to_string(), probe_port(&connector, node.peer, TIMEOUT).await.err().unwrap_or_default())
+        (
+            node.name.to_string(),
+            probe_port(&connector, node.peer, TIMEOUT)
+                .await
+                .err()
+                .unwrap_or_default(),
+        )
     });
     let (upstreams, peers) = join(join_all(upstreams), join_all(peers)).await;
     (upstreams.into_iter().collect(), peers.into_iter().collect())

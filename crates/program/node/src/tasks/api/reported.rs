@@ -12,13 +12,26 @@ use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
 /// Returns the servers of the managed Redis, as their local nodes see them.
 pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
-    let seen = reports.iter().filter_map(|report| Some((report.node, report.redis.server?)));
+    let seen = reports
+        .iter()
+        .filter_map(|report| Some((report.node, report.redis.server?)));
     let seen: Vec<_> = seen.filter(|(node, _)| is_managed(state, *node)).collect();
     let leads = |part| matches!(part, RedisRole::Primary { .. });
-    let ahead = seen.iter().find(|(_, server)| leads(server.part)).map(|(_, server)| server.offset);
+    let ahead = seen
+        .iter()
+        .find(|(_, server)| leads(server.part))
+        .map(|(_, server)| server.offset);
     let reports: Vec<_> = reports.iter().collect();
-    let version =
-        |node| Some(reports.iter().find(|report| report.node == node)?.redis.server_version.clone());
+    let version = |node| {
+        Some(
+            reports
+                .iter()
+                .find(|report| report.node == node)?
+                .redis
+                .server_version
+                .clone(),
+        )
+    };
     let server = |(node, server): &(NodeId, RedisServerView)| v1::RedisServer {
         node: node.0,
         node_name: state.node_name(*node),
@@ -27,7 +40,9 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
             RedisRole::Primary { replicas } => replicas > 0,
             RedisRole::Replica { linked } => linked,
         },
-        behind_bytes: ahead.filter(|_| !leads(server.part)).map(|ahead| ahead.saturating_sub(server.offset)),
+        behind_bytes: ahead
+            .filter(|_| !leads(server.part))
+            .map(|ahead| ahead.saturating_sub(server.offset)),
         silence_ms: server.silence.map(convert::millis),
         keys: server.keys,
         version: version(*node).unwrap_or_default(),
@@ -38,16 +53,25 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
 
 /// Returns one line for each managed Redis server that cannot become primary. Empty on a follower, which has no reports.
 pub(super) fn redis_problems(state: &State, contacts: &Contacts) -> Vec<String> {
-    let Some(spec) = &state.spec else { return Vec::new() };
+    let Some(spec) = &state.spec else {
+        return Vec::new();
+    };
     let problems = spec.redis.servers.iter().filter_map(|server| {
         let node = spec.node_named(&server.node)?.id;
         let why = match contacts.get(&node)? {
             Contact::Awaited { .. } => return None,
             Contact::Silent => "its node does not report; start `twinsite-node` there",
             Contact::Heard(report) if report.redis.server.is_some() => return None,
-            Contact::Heard(report) => report.redis.server_error.as_deref().unwrap_or("it does not respond"),
+            Contact::Heard(report) => report
+                .redis
+                .server_error
+                .as_deref()
+                .unwrap_or("it does not respond"),
         };
-        Some(format!("the Redis beside {} ({}): {why}", server.node, server.address))
+        Some(format!(
+            "the Redis beside {} ({}): {why}",
+            server.node, server.address
+        ))
     });
     problems.collect()
 }
@@ -58,32 +82,52 @@ pub(super) fn refresh_upstreams(
     mut evidence: BTreeMap<UpstreamName, ProbeEvidence>,
     reports: &[NodeReport],
 ) {
-    let announcing: BTreeSet<_> =
-        reports.iter().flat_map(|report| &report.announced).map(|seen| &seen.upstream).collect();
+    let announcing: BTreeSet<_> = reports
+        .iter()
+        .flat_map(|report| &report.announced)
+        .map(|seen| &seen.upstream)
+        .collect();
     for upstream in upstreams {
-        let Ok(name) = UpstreamName::new(upstream.name.as_str()) else { continue };
+        let Ok(name) = UpstreamName::new(upstream.name.as_str()) else {
+            continue;
+        };
         if let Some(ProbeEvidence { lines, age }) = evidence.remove(&name) {
             (upstream.evidence, upstream.evidence_age_ms) = (lines, Some(convert::millis(age)));
         }
         // An instance without `/announced` reports only to the node of its own host.
-        let text = reports.iter().filter_map(|report| report.unannounced.get(&name)).max();
+        let text = reports
+            .iter()
+            .filter_map(|report| report.unannounced.get(&name))
+            .max();
         if let Some(text) = text.filter(|text| text.is_some() || !announcing.contains(&name)) {
             upstream.invalid_announcement.clone_from(text);
-            (upstream.announced_ip, upstream.announced_token, upstream.announced_since_ms) =
-                (String::new(), None, 0);
+            (
+                upstream.announced_ip,
+                upstream.announced_token,
+                upstream.announced_since_ms,
+            ) = (String::new(), None, 0);
         }
     }
 }
 
 fn is_managed(state: &State, node: NodeId) -> bool {
-    state.spec.as_ref().is_some_and(|spec| spec.redis_server(node).is_some())
+    state
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.redis_server(node).is_some())
 }
 
 fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProbe {
     let lost = media.lost.iter();
-    let lost = lost
-        .map(|(upstream, detail)| v1::LostMedia { upstream: upstream.to_string(), detail: detail.clone() });
-    v1::MediaProbe { asked_by: state.node_name(report.node), reached: media.reached, lost: lost.collect() }
+    let lost = lost.map(|(upstream, detail)| v1::LostMedia {
+        upstream: upstream.to_string(),
+        detail: detail.clone(),
+    });
+    v1::MediaProbe {
+        asked_by: state.node_name(report.node),
+        reached: media.reached,
+        lost: lost.collect(),
+    }
 }
 
 /// Returns the holder of each address, according to each node's kernel and to the external probes.
@@ -94,15 +138,31 @@ pub(super) fn truths(
 ) -> Vec<v1::FloatingIpTruth> {
     let pb = twinsite_api::convert::token_to_pb;
     let truth = |ip: &FloatingIpName| {
-        let views = || reports.iter().filter_map(move |report| Some((report, report.floating_ips.get(ip)?)));
+        let views = || {
+            reports
+                .iter()
+                .filter_map(move |report| Some((report, report.floating_ips.get(ip)?)))
+        };
         let held_by = views().filter_map(|(report, view)| {
             let node_name = state.node_name(report.node);
-            Some(v1::Holder { node: report.node.0, node_name, token: Some(pb(view.held?)) })
+            Some(v1::Holder {
+                node: report.node.0,
+                node_name,
+                token: Some(pb(view.held?)),
+            })
         });
         let outside = views().filter_map(|(report, view)| {
             let asked_by = state.node_name(report.node);
-            let (beyond_router, lossy) = (view.observer.beyond_router, view.observer.quality.is_lossy());
-            let probe = v1::OutsideProbe { asked_by, beyond_router, lossy, ..v1::OutsideProbe::default() };
+            let (beyond_router, lossy) = (
+                view.observer.beyond_router,
+                view.observer.quality.is_lossy(),
+            );
+            let probe = v1::OutsideProbe {
+                asked_by,
+                beyond_router,
+                lossy,
+                ..v1::OutsideProbe::default()
+            };
             Some(match view.outside.as_ref()? {
                 OutsideView::Answered { node, token } => v1::OutsideProbe {
                     node: Some(node.0),
@@ -110,7 +170,10 @@ pub(super) fn truths(
                     token: Some(pb(*token)),
                     ..probe
                 },
-                OutsideView::Silent { detail, .. } => v1::OutsideProbe { silent: detail.clone(), ..probe },
+                OutsideView::Silent { detail, .. } => v1::OutsideProbe {
+                    silent: detail.clone(),
+                    ..probe
+                },
             })
         });
         let provider = views().filter_map(|(report, view)| {
@@ -123,14 +186,24 @@ pub(super) fn truths(
                 asked_by: state.node_name(report.node),
                 node: node.map(|node| node.0),
                 node_name: node.map(|node| state.node_name(node)).unwrap_or_default(),
-                answered: view.routing.as_ref().is_some_and(twinsite_controller::RoutingView::is_current),
-                read_by: view.routing.as_ref().map(|seen| state.node_name(seen.by)).unwrap_or_default(),
+                answered: view
+                    .routing
+                    .as_ref()
+                    .is_some_and(twinsite_controller::RoutingView::is_current),
+                read_by: view
+                    .routing
+                    .as_ref()
+                    .map(|seen| state.node_name(seen.by))
+                    .unwrap_or_default(),
                 age_ms: view.routing.as_ref().map(|seen| convert::millis(seen.age)),
                 busy: view.routing.as_ref().is_some_and(|seen| seen.busy),
                 trouble: failure,
             })
         });
-        let unable = summary.iter().flat_map(|summary| &summary.unable).filter(|(of, ..)| of == ip);
+        let unable = summary
+            .iter()
+            .flat_map(|summary| &summary.unable)
+            .filter(|(of, ..)| of == ip);
         let unable = unable.map(|(_, node, why)| v1::UnableNode {
             node: node.0,
             node_name: state.node_name(*node),
@@ -151,10 +224,15 @@ pub(super) fn truths(
                     .as_ref()
                     .and_then(|spec| spec.floating_ip(ip))
                     .is_some_and(|ip| !ip.tls_ports.is_empty()),
-            segment_only: state.spec.as_ref().and_then(|spec| spec.floating_ip(ip)?.probe_target).is_none()
+            segment_only: state
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.floating_ip(ip)?.probe_target)
+                .is_none()
                 && views().any(|(_, view)| view.outside.is_some())
-                && views()
-                    .all(|(_, view)| view.outside.is_none() || view.observer.beyond_router == Some(false)),
+                && views().all(|(_, view)| {
+                    view.outside.is_none() || view.observer.beyond_router == Some(false)
+                }),
             media: views()
                 .filter_map(|(report, view)| Some(media(state, report, view.media.as_ref()?)))
                 .collect(),

@@ -17,7 +17,10 @@ impl Voters {
     /// Combines the membership that this node knows with the peers that it reaches.
     pub(crate) fn of(shared: &NodeShared) -> Self {
         let all = shared.node.raft.status().borrow().voters().collect();
-        Self { all, heard: shared.node.reachable_nodes() }
+        Self {
+            all,
+            heard: shared.node.reachable_nodes(),
+        }
     }
 
     /// Whether the reachable voters form a quorum. If not, there is no leader that this node could follow.
@@ -39,7 +42,11 @@ impl Voters {
     }
 
     fn describe(&self, me: &str, name: &dyn Fn(NodeId) -> String) -> String {
-        let missing: Vec<_> = self.all.difference(&self.heard).map(|node| name(*node)).collect();
+        let missing: Vec<_> = self
+            .all
+            .difference(&self.heard)
+            .map(|node| name(*node))
+            .collect();
         if self.all.is_empty() {
             return format!("no quorum: {me} is not a member of the cluster yet");
         }
@@ -61,7 +68,10 @@ mod tests {
 
     fn voters(all: &[u64], heard: &[u64]) -> Voters {
         let set = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
-        Voters { all: set(all), heard: set(heard) }
+        Voters {
+            all: set(all),
+            heard: set(heard),
+        }
     }
 
     #[test]
@@ -73,13 +83,18 @@ mod tests {
             (&[1, 2, 3, 4], &[1, 2], false),
             (&[], &[1], false),
         ] {
-            assert_eq!(voters(all, heard).are_quorum(), expected, "{heard:?} of {all:?}");
+            assert_eq!(
+                voters(all, heard).are_quorum(),
+                expected,
+                "{heard:?} of {all:?}"
+            );
         }
     }
 
     #[test]
     fn missing_voters_are_named() {
-        let description = voters(&[1, 2, 3], &[1]).describe("gra-1", &|node| format!("node-{node}"));
+        let description =
+            voters(&[1, 2, 3], &[1]).describe("gra-1", &|node| format!("node-{node}"));
         assert!(
             description.contains("gra-1 does not hear node-2, node-3, and 2 of 3 voters"),
             "{description}"

@@ -28,7 +28,11 @@ pub struct DrillCoordinator {
 impl DrillCoordinator {
     /// Creates this node's coordinator.
     pub fn new(me: NodeId, controller_task: ControllerHandle, raft: Raft) -> Self {
-        Self { me, controller_task, raft }
+        Self {
+            me,
+            controller_task,
+            raft,
+        }
     }
 
     /// Checks whether a drill could start now.
@@ -52,27 +56,60 @@ impl DrillCoordinator {
 
     /// Starts a drill and returns its id.
     pub async fn begin(&self, start: DrillStartRequest) -> Result<u64, ApiError> {
-        let DrillStartRequest { name, person, runner, incarnation, timeout, request } = start;
-        let action = OperatorAction::BeginDrill { name, person, runner, incarnation, timeout };
+        let DrillStartRequest {
+            name,
+            person,
+            runner,
+            incarnation,
+            timeout,
+            request,
+        } = start;
+        let action = OperatorAction::BeginDrill {
+            name,
+            person,
+            runner,
+            incarnation,
+            timeout,
+        };
         // The id is the revision at which the drill began, also for a late retry.
         match self.operate(runner, request, action).await? {
-            OperatorAnswer::Done { revision } | OperatorAnswer::Repeated { revision } => Ok(revision.0),
-            OperatorAnswer::Unchanged { .. } | OperatorAnswer::Began { .. } => {
-                Err(ApiError::new(ErrorReason::Refused, "the drill was not started"))
+            OperatorAnswer::Done { revision } | OperatorAnswer::Repeated { revision } => {
+                Ok(revision.0)
             }
+            OperatorAnswer::Unchanged { .. } | OperatorAnswer::Began { .. } => Err(ApiError::new(
+                ErrorReason::Refused,
+                "the drill was not started",
+            )),
         }
     }
 
     /// Records a drill's outcome. Only the node that runs a drill may end it.
     pub async fn end(&self, ended: EndedDrill) -> Result<(), ApiError> {
-        let EndedDrill { drill, runner, outcome, summary, request } = ended;
+        let EndedDrill {
+            drill,
+            runner,
+            outcome,
+            summary,
+            request,
+        } = ended;
         let running = self.raft.state().drill.clone();
         if running.is_some_and(|running| running.id == drill && running.runner != runner) {
-            return Err(ApiError::new(ErrorReason::PermissionDenied, "another node runs this drill"));
+            return Err(ApiError::new(
+                ErrorReason::PermissionDenied,
+                "another node runs this drill",
+            ));
         }
-        self.operate(runner, request, OperatorAction::Propose(Command::EndDrill { drill, outcome, summary }))
-            .await
-            .map(drop)
+        self.operate(
+            runner,
+            request,
+            OperatorAction::Propose(Command::EndDrill {
+                drill,
+                outcome,
+                summary,
+            }),
+        )
+        .await
+        .map(drop)
     }
 
     async fn operate(
@@ -91,7 +128,10 @@ impl DrillCoordinator {
         };
         let timeout = 2 * timing(&self.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(timeout, self.controller_task.operator(request)).await {
-            Err(_) => Err(refused(&self.raft.state(), &OperatorRefusal::OutcomeUnknown)),
+            Err(_) => Err(refused(
+                &self.raft.state(),
+                &OperatorRefusal::OutcomeUnknown,
+            )),
             Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
             Ok(Ok(answer)) => answer.map_err(|refusal| refused(&self.raft.state(), &refusal)),
         }
@@ -121,7 +161,11 @@ impl DrillLeaderClient {
         let ask = |leader| -> LeaderCall<'_, u64> {
             Box::pin(async move {
                 if leader != self.request_handler.me {
-                    return self.peers.begin_drill(leader, start, dry_run, ANSWER_MAX).await.ok();
+                    return self
+                        .peers
+                        .begin_drill(leader, start, dry_run, ANSWER_MAX)
+                        .await
+                        .ok();
                 }
                 Some(if dry_run {
                     self.request_handler.may_begin(start).await.map(|()| 0)

@@ -30,7 +30,13 @@ pub(crate) fn follow(runner: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
             () = send_progress(&runner, drill, &sender) => return,
         };
         let finished = |drill| Message::Finished(v1::DrillFinished { drill: Some(drill) });
-        drop(sender.send(end.map(|drill| v1::FollowDrillResponse { message: Some(finished(drill)) })).await);
+        drop(
+            sender
+                .send(end.map(|drill| v1::FollowDrillResponse {
+                    message: Some(finished(drill)),
+                }))
+                .await,
+        );
     };
     tokio::spawn(stream.boxed());
     receiver
@@ -43,10 +49,21 @@ async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
         if let Some(record) = state.drills.iter().find(|record| record.id == drill) {
             return Ok(drill_record_to_pb(&state, record, true));
         }
-        if state.drill.as_ref().is_none_or(|running| running.id != drill) {
-            return Err(ApiError::new(ErrorReason::UnknownDrill, format!("drill {drill} is not remembered")));
+        if state
+            .drill
+            .as_ref()
+            .is_none_or(|running| running.id != drill)
+        {
+            return Err(ApiError::new(
+                ErrorReason::UnknownDrill,
+                format!("drill {drill} is not remembered"),
+            ));
         }
-        if !shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft)) {
+        if !shared
+            .node
+            .quorum
+            .is_known::<TokioRuntime>(&timing(&shared.node.raft))
+        {
             return Err(ApiError::new(
                 ErrorReason::NoQuorum,
                 "this node lost the quorum: follow at another node",
@@ -61,16 +78,28 @@ async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
 /// Sends the drill's progress for as long as it is polled.
 async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
     let send = async |progress| {
-        drop(sender.send(Ok(v1::FollowDrillResponse { message: Some(Message::Progress(progress)) })).await);
+        drop(
+            sender
+                .send(Ok(v1::FollowDrillResponse {
+                    message: Some(Message::Progress(progress)),
+                }))
+                .await,
+        );
     };
     loop {
         let state = runner.shared.node.raft.state();
-        let node = state.drill.as_ref().and_then(|running| state.spec.as_ref()?.node(running.runner));
+        let node = state
+            .drill
+            .as_ref()
+            .and_then(|running| state.spec.as_ref()?.node(running.runner));
         if node.is_some_and(|node| node.id == runner.shared.node.me) {
             let mut newest = runner.progress.subscribe();
             newest.mark_changed();
             while newest.changed().await.is_ok() {
-                let progress = newest.borrow_and_update().clone().filter(|(id, _)| *id == drill);
+                let progress = newest
+                    .borrow_and_update()
+                    .clone()
+                    .filter(|(id, _)| *id == drill);
                 if let Some((_, progress)) = progress {
                     send(progress).await;
                 }
@@ -79,8 +108,9 @@ async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
             node.and_then(|node| Client::new(runner.access.options(vec![node.api])).ok())
             && let Ok(mut relayed) = client.follow_drill(drill).await
         {
-            while let Ok(Some(v1::FollowDrillResponse { message: Some(Message::Progress(progress)) })) =
-                relayed.message().await
+            while let Ok(Some(v1::FollowDrillResponse {
+                message: Some(Message::Progress(progress)),
+            })) = relayed.message().await
             {
                 send(progress).await;
             }

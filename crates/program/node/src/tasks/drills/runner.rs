@@ -15,15 +15,16 @@ use tokio::sync::{mpsc, watch};
 use twinsite_api::convert::drill_record_to_pb;
 use twinsite_api::v1::{self, run_drill_response::Message};
 use twinsite_api::{
-    ApiError, CallerAccess, Client, ClientOptions, DrillCall, DrillMessages, DrillSource, ErrorReason,
+    ApiError, CallerAccess, Client, ClientOptions, DrillCall, DrillMessages, DrillSource,
+    ErrorReason,
 };
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::cluster_api::ClusterApi;
 use twinsite_drill::live::{
-    self, DrillContext, Guard, HttpProbes, LiveDrillProgress, LiveDrillResult, Phase, Preview, PreviewError,
-    admissible, prepare, summary,
+    self, DrillContext, Guard, HttpProbes, LiveDrillProgress, LiveDrillResult, Phase, Preview,
+    PreviewError, admissible, prepare, summary,
 };
 use twinsite_drill::scenario::{Scenario, ScenarioError, builtin, builtins};
 use twinsite_model::dial::DialMap;
@@ -55,8 +56,11 @@ pub(crate) struct ClusterAccess {
 impl ClusterAccess {
     /// Returns the settings of a client of these nodes, with this node's current certificate.
     pub(crate) fn options(&self, endpoints: Vec<SocketAddr>) -> ClientOptions {
-        let options =
-            ClientOptions::new(endpoints, self.credentials.now().client(), server_name(&self.cluster));
+        let options = ClientOptions::new(
+            endpoints,
+            self.credentials.now().client(),
+            server_name(&self.cluster),
+        );
         ClientOptions {
             dial: self.dial.clone(),
             membership: self.credentials.membership().clone(),
@@ -90,7 +94,12 @@ struct PreparedDrill {
 impl DrillRunner {
     /// Creates this node's runner.
     pub(crate) fn new(shared: Arc<NodeShared>, access: Arc<ClusterAccess>) -> Self {
-        Self { shared, access, progress: ProgressSender::default(), newest: Mutex::default() }
+        Self {
+            shared,
+            access,
+            progress: ProgressSender::default(),
+            newest: Mutex::default(),
+        }
     }
 
     /// Sends the drill's preview, and runs the drill unless this is a dry run.
@@ -112,7 +121,11 @@ impl DrillRunner {
             runner: self.shared.node.me,
             incarnation: self.shared.node.incarnation,
             timeout: prepared.preview.lasts_at_most.0,
-            request: call.mutation.request.clone().map_or_else(random_request, Ok)?,
+            request: call
+                .mutation
+                .request
+                .clone()
+                .map_or_else(random_request, Ok)?,
         };
         let allowed = to_leader.begin(&start, true, BEGIN_MAX).await;
         let (messages, receiver) = mpsc::channel(QUEUE);
@@ -127,15 +140,22 @@ impl DrillRunner {
         }
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
         let begun = to_leader.begin(&start, false, BEGIN_MAX).await?;
-        let drill = begun
-            .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id"))?;
+        let drill = begun.ok_or_else(|| {
+            ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id")
+        })?;
         let before = self.newest.lock().replace(drill);
         if before == Some(drill) {
             return Err(already_started(ErrorReason::DrillRunning, drill));
         }
         let until = TokioRuntime::wall_now().plus(start.timeout);
         try_send(&messages, Message::Preview(self.preview(&prepared)));
-        try_send(&messages, Message::Accepted(v1::DrillAccepted { drill: drill.0, until_ms: until.0 }));
+        try_send(
+            &messages,
+            Message::Accepted(v1::DrillAccepted {
+                drill: drill.0,
+                until_ms: until.0,
+            }),
+        );
         let dial = self.access.dial.clone();
         let aborting = abort_without_access(access, prepared.client.clone()).boxed();
         let running = execute_drill(
@@ -155,13 +175,17 @@ impl DrillRunner {
 
     async fn prepare(&self, call: &DrillCall) -> Result<PreparedDrill, ApiError> {
         let invalid = |errors: Vec<ScenarioError>| {
-            ApiError::new(ErrorReason::InvalidArgument, twinsite_diagnostics::first_lines(errors))
+            ApiError::new(
+                ErrorReason::InvalidArgument,
+                twinsite_diagnostics::first_lines(errors),
+            )
         };
         let (file, text) = match &call.source {
             DrillSource::File { name, text } => (name.as_str(), text.as_str()),
-            DrillSource::Builtin(name) => {
-                (name.as_str(), builtin(name).map_err(|_| unknown_scenario(name))?.text)
-            }
+            DrillSource::Builtin(name) => (
+                name.as_str(),
+                builtin(name).map_err(|_| unknown_scenario(name))?.text,
+            ),
         };
         let scenario = Scenario::parse(file, text).map_err(invalid)?;
         let findings = admissible(file, text, &scenario);
@@ -169,25 +193,51 @@ impl DrillRunner {
             return Err(invalid(findings));
         }
         let no_spec = || ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet");
-        let known = self.shared.node.raft.state().spec.clone().ok_or_else(no_spec)?;
-        let client = Client::new(self.access.options(known.nodes.iter().map(|node| node.api).collect()))?;
+        let known = self
+            .shared
+            .node
+            .raft
+            .state()
+            .spec
+            .clone()
+            .ok_or_else(no_spec)?;
+        let client = Client::new(
+            self.access
+                .options(known.nodes.iter().map(|node| node.api).collect()),
+        )?;
         // Use the currently committed specification, because this node's copy may be stale.
         let named = call.ip.clone();
-        let first = named.clone().or_else(|| known.floating_ips.first().map(|ip| ip.name.clone()));
+        let first = named
+            .clone()
+            .or_else(|| known.floating_ips.first().map(|ip| ip.name.clone()));
         let first = first.ok_or_else(|| unknown_ip("the specification has no floating IP"))?;
-        let spec = DrillApi::of(client.clone(), &known, first).spec().await.map_err(from_engine_error)?;
+        let spec = DrillApi::of(client.clone(), &known, first)
+            .spec()
+            .await
+            .map_err(from_engine_error)?;
         let ip = floating_ip(&spec, named.as_ref())?.clone();
         let api = DrillApi::of(client.clone(), &spec, ip.name.clone());
         // A guard of the preview would take a node for lost that a new leader has not heard yet.
         client.judged_members().await?;
-        let preview = prepare(&scenario, &spec, &ip, &api).await.map_err(|error| match error {
-            PreviewError::Api(error) => from_engine_error(error),
-            PreviewError::Cluster(_) => ApiError::new(ErrorReason::DrillBlocked, error.to_string()),
-            PreviewError::TooLong(_) | PreviewError::Step { .. } => {
-                ApiError::new(ErrorReason::InvalidArgument, format!("{file}: {error}"))
-            }
-        })?;
-        Ok(PreparedDrill { scenario, spec, ip, api, client, preview })
+        let preview = prepare(&scenario, &spec, &ip, &api)
+            .await
+            .map_err(|error| match error {
+                PreviewError::Api(error) => from_engine_error(error),
+                PreviewError::Cluster(_) => {
+                    ApiError::new(ErrorReason::DrillBlocked, error.to_string())
+                }
+                PreviewError::TooLong(_) | PreviewError::Step { .. } => {
+                    ApiError::new(ErrorReason::InvalidArgument, format!("{file}: {error}"))
+                }
+            })?;
+        Ok(PreparedDrill {
+            scenario,
+            spec,
+            ip,
+            api,
+            client,
+            preview,
+        })
     }
 
     fn to_leader(&self) -> DrillLeaderClient {
@@ -213,7 +263,10 @@ impl DrillRunner {
             steps: preview
                 .steps
                 .iter()
-                .map(|step| v1::DrillStep { what: step.what.clone(), moves: step.moves_to.is_some() })
+                .map(|step| v1::DrillStep {
+                    what: step.what.clone(),
+                    moves: step.moves_to.is_some(),
+                })
                 .collect(),
             guards: preview
                 .guards
@@ -229,42 +282,70 @@ impl DrillRunner {
             rooms: preview.rooms,
             tunnels: preview.tunnels,
             keeps_connections: preview.keeps_connections,
-            not_measured: preview.not_measured.iter().map(|name| (*name).to_owned()).collect(),
+            not_measured: preview
+                .not_measured
+                .iter()
+                .map(|name| (*name).to_owned())
+                .collect(),
         }
     }
 }
 
 /// Rejects a request whose id has already started a drill, on whichever node.
 pub(crate) fn reject_repetition(state: &State, id: &RequestId) -> Result<(), ApiError> {
-    let earlier = state.earlier_call(id).map_err(|reused| refusal(state, &reused.into()))?;
+    let earlier = state
+        .earlier_call(id)
+        .map_err(|reused| refusal(state, &reused.into()))?;
     // A drill's id is the revision at which it began.
-    let Some(drill) = earlier.map(|revision| DrillId(revision.0)) else { return Ok(()) };
-    let is_running = state.drill.as_ref().is_some_and(|running| running.id == drill);
+    let Some(drill) = earlier.map(|revision| DrillId(revision.0)) else {
+        return Ok(());
+    };
+    let is_running = state
+        .drill
+        .as_ref()
+        .is_some_and(|running| running.id == drill);
     Err(already_started(
-        if is_running { ErrorReason::DrillRunning } else { ErrorReason::DrillFinished },
+        if is_running {
+            ErrorReason::DrillRunning
+        } else {
+            ErrorReason::DrillFinished
+        },
         drill,
     ))
 }
 
 fn already_started(reason: ErrorReason, drill: DrillId) -> ApiError {
-    let problem = format!("this request has already started drill {drill}: follow it with FollowDrill");
+    let problem =
+        format!("this request has already started drill {drill}: follow it with FollowDrill");
     ApiError::new(reason, problem).with("drill", drill)
 }
 
 /// Lists the built-in scenarios that may run on a live cluster.
 pub(crate) fn live_scenarios() -> Vec<v1::Scenario> {
     let live = builtins().iter().filter_map(|builtin| {
-        let scenario =
-            builtin.scenario().ok().filter(|it| admissible(builtin.name, builtin.text, it).is_empty())?;
+        let scenario = builtin
+            .scenario()
+            .ok()
+            .filter(|it| admissible(builtin.name, builtin.text, it).is_empty())?;
         let (name, scenario_toml) = (builtin.name.to_owned(), builtin.text.to_owned());
-        Some(v1::Scenario { name, description: scenario.description, scenario_toml })
+        Some(v1::Scenario {
+            name,
+            description: scenario.description,
+            scenario_toml,
+        })
     });
     live.collect()
 }
 
 fn unknown_scenario(name: &str) -> ApiError {
-    let known: Vec<_> = live_scenarios().into_iter().map(|scenario| scenario.name).collect();
-    let problem = format!("there is no scenario {name:?}; choose one of {}", known.join(", "));
+    let known: Vec<_> = live_scenarios()
+        .into_iter()
+        .map(|scenario| scenario.name)
+        .collect();
+    let problem = format!(
+        "there is no scenario {name:?}; choose one of {}",
+        known.join(", ")
+    );
     ApiError::new(ErrorReason::UnknownScenario, problem)
 }
 
@@ -287,12 +368,20 @@ async fn execute_drill(
     messages: mpsc::Sender<Result<v1::RunDrillResponse, ApiError>>,
     followers: ProgressSender,
 ) {
-    let PreparedDrill { scenario, spec, ip, api, .. } = prepared;
+    let PreparedDrill {
+        scenario,
+        spec,
+        ip,
+        api,
+        ..
+    } = prepared;
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
     let drill_context = DrillContext {
         drill,
-        me: [shared.name.to_string(), shared.node.me.to_string()].map(|me| format!("node {me}")).into(),
+        me: [shared.name.to_string(), shared.node.me.to_string()]
+            .map(|me| format!("node {me}"))
+            .into(),
         spec,
         ip,
     };
@@ -307,9 +396,13 @@ async fn execute_drill(
     let LiveDrillResult { outcome, report } = finished;
     tracing::info!(%drill, outcome = outcome.as_str(), broken = %report.broken.join("; "), "drill has ended");
     let ended = match random_request() {
-        Ok(request) => {
-            EndedDrill { drill, runner: shared.node.me, outcome, summary: summary(&report), request }
-        }
+        Ok(request) => EndedDrill {
+            drill,
+            runner: shared.node.me,
+            outcome,
+            summary: summary(&report),
+            request,
+        },
         Err(error) => return drop(messages.send(Err(error)).await),
     };
     if let Err(error) = to_leader.end(&ended, END_MAX).await {
@@ -317,8 +410,9 @@ async fn execute_drill(
         return drop(messages.send_timeout(Err(error), END_MAX).await);
     }
     let record = wait_for_record(&shared, &ended).await;
-    let message =
-        v1::RunDrillResponse { message: Some(Message::Finished(v1::DrillFinished { drill: record })) };
+    let message = v1::RunDrillResponse {
+        message: Some(Message::Finished(v1::DrillFinished { drill: record })),
+    };
     drop(messages.send_timeout(Ok(message), END_MAX).await);
 }
 
@@ -327,7 +421,10 @@ async fn wait_for_record(shared: &NodeShared, ended: &EndedDrill) -> Option<v1::
     let (_, mut changes) = shared.node.raft.subscribe();
     let known = || {
         let state = shared.node.raft.state();
-        let record = state.drills.iter().find(|record| record.id == ended.drill)?;
+        let record = state
+            .drills
+            .iter()
+            .find(|record| record.id == ended.drill)?;
         Some(drill_record_to_pb(&state, record, true))
     };
     let wait = async {
@@ -343,7 +440,9 @@ async fn wait_for_record(shared: &NodeShared, ended: &EndedDrill) -> Option<v1::
 
 /// Sends a message to the caller, or drops it if the caller is gone or too slow.
 fn try_send(messages: &mpsc::Sender<Result<v1::RunDrillResponse, ApiError>>, message: Message) {
-    drop(messages.try_send(Ok(v1::RunDrillResponse { message: Some(message) })));
+    drop(messages.try_send(Ok(v1::RunDrillResponse {
+        message: Some(message),
+    })));
 }
 
 fn progress_to_pb(progress: LiveDrillProgress) -> v1::DrillProgress {
@@ -365,16 +464,25 @@ fn progress_to_pb(progress: LiveDrillProgress) -> v1::DrillProgress {
 
 fn cluster_allows(allowed: &Result<Option<DrillId>, ApiError>) -> Guard {
     let (holds, detail) = match allowed {
-        Ok(_) => (true, "no window, pause, move, alarm or other drill blocks it".to_owned()),
+        Ok(_) => (
+            true,
+            "no window, pause, move, alarm or other drill blocks it".to_owned(),
+        ),
         Err(error) => (false, error.message.clone()),
     };
-    Guard { name: "cluster-allows".to_owned(), holds, detail }
+    Guard {
+        name: "cluster-allows".to_owned(),
+        holds,
+        detail,
+    }
 }
 
 /// Returns why the guards block the drill, if they do.
 fn failed_guards(preview: &Preview) -> Option<String> {
-    let failing: Vec<_> =
-        preview.failing().map(|guard| format!("{}: {}", guard.name, guard.detail)).collect();
+    let failing: Vec<_> = preview
+        .failing()
+        .map(|guard| format!("{}: {}", guard.name, guard.detail))
+        .collect();
     (!failing.is_empty()).then(|| format!("the drill was not started: {}", failing.join("; ")))
 }
 
@@ -383,9 +491,9 @@ fn floating_ip<'a>(
     named: Option<&FloatingIpName>,
 ) -> Result<&'a FloatingIpSpec, ApiError> {
     match (named, spec.floating_ips.as_slice()) {
-        (Some(name), _) => {
-            spec.floating_ip(name).ok_or_else(|| unknown_ip(&format!("there is no floating IP `{name}`")))
-        }
+        (Some(name), _) => spec
+            .floating_ip(name)
+            .ok_or_else(|| unknown_ip(&format!("there is no floating IP `{name}`"))),
         (None, [only]) => Ok(only),
         (None, []) => Err(unknown_ip("the specification has no floating IP")),
         (None, several) => {
@@ -410,7 +518,13 @@ fn from_engine_error(error: twinsite_drill::cluster_api::ClusterApiError) -> Api
 }
 
 fn random_request() -> Result<RequestId, ApiError> {
-    let drawn = getrandom::u64().ok().and_then(|number| RequestId::new(format!("drill-{number:016x}")));
-    drawn
-        .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the system's random number generator failed"))
+    let drawn = getrandom::u64()
+        .ok()
+        .and_then(|number| RequestId::new(format!("drill-{number:016x}")));
+    drawn.ok_or_else(|| {
+        ApiError::new(
+            ErrorReason::Unavailable,
+            "the system's random number generator failed",
+        )
+    })
 }

@@ -34,17 +34,30 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
         page.line("twinsite_node_info", &labels, 1);
     }
     page.gauge("twinsite_leads", u64::from(leads));
-    let quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
+    let quorum = shared
+        .node
+        .quorum
+        .is_known::<TokioRuntime>(&timing(&shared.node.raft));
     page.gauge("twinsite_quorum_known", u64::from(quorum));
-    let store = matches!(*shared.sessions.store_status().borrow(), StoreStatus::Up { .. });
+    let store = matches!(
+        *shared.sessions.store_status().borrow(),
+        StoreStatus::Up { .. }
+    );
     page.gauge("twinsite_sessions_store_up", u64::from(store));
     if let Some(headline) = headline {
         page.begin("twinsite_headline", "gauge");
-        for severity in
-            [v1::Severity::Good, v1::Severity::Unknown, v1::Severity::Warning, v1::Severity::Critical]
-        {
+        for severity in [
+            v1::Severity::Good,
+            v1::Severity::Unknown,
+            v1::Severity::Warning,
+            v1::Severity::Critical,
+        ] {
             let labels: [(_, &dyn Display); 1] = [("severity", &severity.name())];
-            page.line("twinsite_headline", &labels, u64::from(severity == headline.severity()));
+            page.line(
+                "twinsite_headline",
+                &labels,
+                u64::from(severity == headline.severity()),
+            );
         }
     }
     page.gauge(
@@ -57,13 +70,21 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
     page.begin("twinsite_floating_ip_answers", "gauge");
     for (ip, ip_driver) in shared.node.ip_driver.lock().iter() {
         let answers = ip_driver.observe().attached.is_some();
-        page.line("twinsite_floating_ip_answers", &[("ip", ip)], u64::from(answers));
+        page.line(
+            "twinsite_floating_ip_answers",
+            &[("ip", ip)],
+            u64::from(answers),
+        );
     }
     page.begin("twinsite_floating_ip_owner", "gauge");
     for (ip, owned) in &state.floating_ips {
-        let owner = owned.owner.as_ref().and_then(|owner| state.spec.as_ref()?.node(owner.node));
+        let owner = owned
+            .owner
+            .as_ref()
+            .and_then(|owner| state.spec.as_ref()?.node(owner.node));
         if let Some(owner) = owner {
-            let labels: [(_, &dyn Display); 3] = [("ip", ip), ("node", &owner.name), ("site", &owner.site)];
+            let labels: [(_, &dyn Display); 3] =
+                [("ip", ip), ("node", &owner.name), ("site", &owner.site)];
             page.line("twinsite_floating_ip_owner", &labels, 1);
         }
     }
@@ -74,29 +95,57 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
     page.begin("twinsite_upstream_verdict", "gauge");
     for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
         // A replica has none of these verdicts, so that it raises no alert.
-        let agreed = Some(state.verdict(&upstream.name)).filter(|_| !state.is_not_primary(&upstream.name));
-        for verdict in [Verdict::Healthy, Verdict::Unhealthy, Verdict::Draining, Verdict::Unknown] {
+        let agreed =
+            Some(state.verdict(&upstream.name)).filter(|_| !state.is_not_primary(&upstream.name));
+        for verdict in [
+            Verdict::Healthy,
+            Verdict::Unhealthy,
+            Verdict::Draining,
+            Verdict::Unknown,
+        ] {
             let word = verdict.as_str();
-            let labels: [(_, &dyn Display); 3] =
-                [("upstream", &upstream.name), ("site", &upstream.site), ("verdict", &word)];
-            page.line("twinsite_upstream_verdict", &labels, u64::from(agreed == Some(verdict)));
+            let labels: [(_, &dyn Display); 3] = [
+                ("upstream", &upstream.name),
+                ("site", &upstream.site),
+                ("verdict", &word),
+            ];
+            page.line(
+                "twinsite_upstream_verdict",
+                &labels,
+                u64::from(agreed == Some(verdict)),
+            );
         }
     }
     page.begin("twinsite_upstream_probe_healthy", "gauge");
     let statuses = shared.probes.opinions().borrow().clone();
     for (upstream, status) in &statuses {
-        page.line("twinsite_upstream_probe_healthy", &[("upstream", upstream)], u8::from(status.healthy));
+        page.line(
+            "twinsite_upstream_probe_healthy",
+            &[("upstream", upstream)],
+            u8::from(status.healthy),
+        );
     }
     page.begin("twinsite_acme_certificate_expires_seconds", "gauge");
     for hosts in state.spec.iter().flat_map(|spec| spec.acme_certificates()) {
-        let current = state.acme.certificates.get(&hosts).and_then(|record| record.current.as_ref());
+        let current = state
+            .acme
+            .certificates
+            .get(&hosts)
+            .and_then(|record| record.current.as_ref());
         let expires = current.map_or(0, |current| current.expires.0 / 1_000);
-        page.line("twinsite_acme_certificate_expires_seconds", &[("hosts", &hosts)], expires);
+        page.line(
+            "twinsite_acme_certificate_expires_seconds",
+            &[("hosts", &hosts)],
+            expires,
+        );
     }
     redis(shared, &state, page);
     page.gauge("process_max_fds", Descriptors::now().max());
     // Before Linux 6.2 the kernel does not report this count, and counting here would be too slow.
-    if let Some(folder) = std::fs::metadata("/proc/self/fd").ok().filter(|folder| folder.len() > 0) {
+    if let Some(folder) = std::fs::metadata("/proc/self/fd")
+        .ok()
+        .filter(|folder| folder.len() > 0)
+    {
         page.gauge("process_open_fds", folder.len());
     }
 }
@@ -107,7 +156,11 @@ fn redis(shared: &NodeShared, state: &State, page: &mut MetricsPage) {
         && let Some(node) = state.spec.as_ref().and_then(|spec| spec.node(primary.node))
     {
         page.begin("twinsite_redis_primary", "gauge");
-        page.line("twinsite_redis_primary", &[("node", &node.name), ("site", &node.site)], 1);
+        page.line(
+            "twinsite_redis_primary",
+            &[("node", &node.name), ("site", &node.site)],
+            1,
+        );
     }
     if let Some(server) = shared.redis.beside.latest::<TokioRuntime>() {
         let (leads, replicas) = match server.part {
@@ -125,10 +178,19 @@ fn redis(shared: &NodeShared, state: &State, page: &mut MetricsPage) {
     if let Some(counts) = shared.redis.endpoint() {
         page.gauge("twinsite_redis_endpoint_clients", counts.clients);
         page.gauge("twinsite_redis_endpoint_waiting", counts.waiting);
-        page.gauge("twinsite_redis_endpoint_waiting_bytes", counts.waiting_bytes);
-        page.gauge("twinsite_redis_endpoint_away_seconds", counts.away_ms / 1_000);
+        page.gauge(
+            "twinsite_redis_endpoint_waiting_bytes",
+            counts.waiting_bytes,
+        );
+        page.gauge(
+            "twinsite_redis_endpoint_away_seconds",
+            counts.away_ms / 1_000,
+        );
         page.counter("twinsite_redis_endpoint_answered_total", counts.answered);
-        page.counter("twinsite_redis_endpoint_unanswered_total", counts.unanswered);
+        page.counter(
+            "twinsite_redis_endpoint_unanswered_total",
+            counts.unanswered,
+        );
         page.counter("twinsite_redis_endpoint_unknown_total", counts.unknown);
         page.counter("twinsite_redis_endpoint_repeated_total", counts.repeated);
         page.counter("twinsite_redis_endpoint_stale_total", counts.stale);

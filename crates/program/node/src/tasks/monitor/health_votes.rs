@@ -23,7 +23,14 @@ pub(crate) struct VoteSource {
 impl VoteSource {
     pub(crate) fn new(me: NodeId, latest: watch::Receiver<HealthStatuses>) -> Self {
         let (local, local_gone) = Default::default();
-        Self { me, latest, taken: HealthStatuses::new(), spec: None, local, local_gone }
+        Self {
+            me,
+            latest,
+            taken: HealthStatuses::new(),
+            spec: None,
+            local,
+            local_gone,
+        }
     }
 
     /// Completes when a result has changed. Fails if this node has no probes any more.
@@ -35,13 +42,23 @@ impl VoteSource {
     pub(crate) fn take_changes(&mut self, state: &State) -> Vec<UpstreamName> {
         let before = std::mem::replace(&mut self.taken, self.latest.borrow_and_update().clone());
         let is_gone = |name: &UpstreamName| self.taken.get(name).is_some_and(|status| status.gone);
-        let is_new =
-            |spec: &&Arc<ClusterSpec>| self.spec.as_ref().is_none_or(|known| !Arc::ptr_eq(known, spec));
+        let is_new = |spec: &&Arc<ClusterSpec>| {
+            self.spec
+                .as_ref()
+                .is_none_or(|known| !Arc::ptr_eq(known, spec))
+        };
         if let Some(spec) = state.spec.as_ref().filter(is_new) {
             let site = spec.node(self.me).map(|node| &node.site);
-            let local = spec.http_upstreams().filter(|upstream| Some(&upstream.site) == site);
+            let local = spec
+                .http_upstreams()
+                .filter(|upstream| Some(&upstream.site) == site);
             self.local = local.map(|upstream| upstream.name.clone()).collect();
-            self.local_gone = self.local.iter().filter(|name| is_gone(name)).cloned().collect();
+            self.local_gone = self
+                .local
+                .iter()
+                .filter(|name| is_gone(name))
+                .cloned()
+                .collect();
             self.spec = Some(Arc::clone(spec));
         }
         let mut changed = Vec::new();
@@ -60,8 +77,18 @@ impl VoteSource {
 
     /// Returns the vote on an upstream.
     pub(crate) fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
-        let HealthStatus { healthy, detail, probed_at, .. } = self.taken.get(upstream)?.clone();
-        Some(UpstreamView { upstream: upstream.clone(), healthy, detail, age: probed_at.elapsed() })
+        let HealthStatus {
+            healthy,
+            detail,
+            probed_at,
+            ..
+        } = self.taken.get(upstream)?.clone();
+        Some(UpstreamView {
+            upstream: upstream.clone(),
+            healthy,
+            detail,
+            age: probed_at.elapsed(),
+        })
     }
 
     /// Whether no upstream has a result yet.
@@ -86,13 +113,21 @@ mod tests {
 
     #[test]
     fn only_a_changed_result_is_a_changed_vote() {
-        let spec =
-            twinsite_model::spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml"))
-                .unwrap();
+        let spec = twinsite_model::spec::from_toml(include_str!(
+            "../../../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
         let (me, site) = (spec.nodes[0].id, spec.nodes[0].site.clone());
-        let local: Vec<_> =
-            spec.upstreams.iter().filter(|it| it.site == site).map(|it| it.name.clone()).collect();
-        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let local: Vec<_> = spec
+            .upstreams
+            .iter()
+            .filter(|it| it.site == site)
+            .map(|it| it.name.clone())
+            .collect();
+        let state = State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        };
         let probes = watch::Sender::new(HealthStatuses::new());
         let mut votes = VoteSource::new(me, probes.subscribe());
         let probe = |name: &UpstreamName, gone: bool| {
@@ -110,12 +145,21 @@ mod tests {
         for name in &local {
             probe(name, true);
         }
-        assert_eq!((votes.take_changes(&state), votes.is_site_reachable()), (local.clone(), false));
+        assert_eq!(
+            (votes.take_changes(&state), votes.is_site_reachable()),
+            (local.clone(), false)
+        );
         probe(&local[0], true);
         assert_eq!(votes.take_changes(&state), []);
         probe(&local[0], false);
-        assert_eq!((votes.take_changes(&state), votes.is_site_reachable()), (vec![local[0].clone()], true));
+        assert_eq!(
+            (votes.take_changes(&state), votes.is_site_reachable()),
+            (vec![local[0].clone()], true)
+        );
         probes.send_modify(|all| drop(all.remove(&local[0])));
-        assert_eq!((votes.take_changes(&state), votes.vote(&local[0])), (vec![local[0].clone()], None));
+        assert_eq!(
+            (votes.take_changes(&state), votes.vote(&local[0])),
+            (vec![local[0].clone()], None)
+        );
     }
 }

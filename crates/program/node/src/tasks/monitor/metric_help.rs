@@ -17,7 +17,9 @@ static DESCRIPTIONS: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
 pub(super) fn with_help(page: &str) -> String {
     let mut text = String::with_capacity(2 * page.len());
     for line in page.split_inclusive('\n') {
-        let name = line.strip_prefix("# TYPE ").and_then(|rest| rest.split(' ').next());
+        let name = line
+            .strip_prefix("# TYPE ")
+            .and_then(|rest| rest.split(' ').next());
         if let Some((name, description)) = name.and_then(|name| DESCRIPTIONS.get_key_value(name)) {
             text += &format!("# HELP {name} {description}\n");
         }

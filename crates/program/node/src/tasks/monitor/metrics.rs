@@ -25,12 +25,16 @@ const IDLE_MAX: Duration = Duration::from_secs(15);
 /// Interval at which old histogram samples are aggregated when no scrapes arrive.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Histogram buckets for all durations, in seconds: from a loopback round trip to a slow provider.
-const BUCKETS: [f64; 14] =
-    [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+const BUCKETS: [f64; 14] = [
+    0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0,
+];
 
 /// Installs the global metrics recorder. Succeeds only once per process.
 pub(crate) fn install() -> Option<PrometheusHandle> {
-    let recorder = PrometheusBuilder::new().set_buckets(&BUCKETS).ok()?.build_recorder();
+    let recorder = PrometheusBuilder::new()
+        .set_buckets(&BUCKETS)
+        .ok()?
+        .build_recorder();
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).ok()?;
     Some(handle)
@@ -80,10 +84,18 @@ async fn respond(
         "/live" => (StatusCode::OK, "live\n".to_owned()),
         "/ready" => match readiness.get() {
             Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
-            Err(why) if why.is_empty() => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
-            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+            Err(why) if why.is_empty() => {
+                (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned())
+            }
+            Err(why) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("not ready: {why}\n"),
+            ),
         },
-        _ => (StatusCode::NOT_FOUND, "try /metrics, /live or /ready\n".to_owned()),
+        _ => (
+            StatusCode::NOT_FOUND,
+            "try /metrics, /live or /ready\n".to_owned(),
+        ),
     };
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = status;
@@ -92,6 +104,8 @@ async fn respond(
         "/metrics" => "text/plain; version=0.0.4; charset=utf-8",
         _ => "text/plain; charset=utf-8",
     };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

@@ -30,8 +30,8 @@ use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
 use twinsite_model::{BootTime, ClusterName, Event, NodeName, Outcome, State};
 use twinsite_notify::{
-    HeartbeatConfig, LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency,
-    NotifyConfig, send_heartbeat,
+    HeartbeatConfig, LocalTargets, Message, NotificationDispatcher, NotificationTarget,
+    NotificationUrgency, NotifyConfig, send_heartbeat,
 };
 
 /// Interval at which the leader compares alarms with messages, and at which followers copy the open alarms.
@@ -42,16 +42,29 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Starts the notifier, and the heartbeat if it is configured.
 pub(crate) fn start(config: &NotifyConfig, shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
     let (local, notices) = (local_targets(config), shared.node.controller_task.notices());
-    let notifier = Notifier { shared: Arc::clone(shared), dispatcher: NotificationDispatcher::default() };
+    let notifier = Notifier {
+        shared: Arc::clone(shared),
+        dispatcher: NotificationDispatcher::default(),
+    };
     let running = async move {
         let targets = voter_targets::follow(&notifier.shared, &local, &notifier.dispatcher);
-        join4(targets, local.keep_addresses(), notifier.run(notices), notifier.copy_open_alarms()).await;
+        join4(
+            targets,
+            local.keep_addresses(),
+            notifier.run(notices),
+            notifier.copy_open_alarms(),
+        )
+        .await;
     };
     tasks.optional("the notifier", running);
     if let Some(heartbeat) = config.heartbeat.clone() {
         tasks.optional(
             "the heartbeat",
-            send_heartbeats(heartbeat, shared.node.raft.clone(), shared.node.quorum.clone()),
+            send_heartbeats(
+                heartbeat,
+                shared.node.raft.clone(),
+                shared.node.quorum.clone(),
+            ),
         );
     }
 }
@@ -121,17 +134,32 @@ impl Notifier {
     }
 
     /// Sends the messages that make the last message about each alarm true.
-    async fn compare_alarms(&self, mut alarms: Vec<Alarm>, held: &mut HeldMoves, quiet_until: &mut BootTime) {
+    async fn compare_alarms(
+        &self,
+        mut alarms: Vec<Alarm>,
+        held: &mut HeldMoves,
+        quiet_until: &mut BootTime,
+    ) {
         if self.dispatcher.is_idle() {
             return;
         }
-        let (Context { raft, controller_task, .. }, alarm_tracker) =
-            (&*self.shared.node, &self.shared.alarm_tracker);
+        let (
+            Context {
+                raft,
+                controller_task,
+                ..
+            },
+            alarm_tracker,
+        ) = (&*self.shared.node, &self.shared.alarm_tracker);
         let read = |controller: &Controller| (controller.term(), controller.alarms());
-        let Ok((term, active)) = controller_task.inspect(read).await else { return };
+        let Ok((term, active)) = controller_task.inspect(read).await else {
+            return;
+        };
         let (state, timing, now) = (raft.state(), timing(raft), TokioRuntime::boot_now());
         let summary = headline::summary(controller_task, Arc::clone(&state)).await;
-        let headline = summary.as_ref().map(|summary| summary.headline_text(&state));
+        let headline = summary
+            .as_ref()
+            .map(|summary| summary.headline_text(&state));
         alarms.extend(active);
         let mut tracker = alarm_tracker.lock();
         if tracker.set_term(term, now) {
@@ -153,7 +181,10 @@ impl Notifier {
             is_announced: tracker.has_raised(notification_text::HOSTS_MISSING),
         };
         let moves = held.release(&mut active, &hosts, now);
-        for message in moves.into_iter().filter_map(|it| self.message(&state, it, headline.as_deref())) {
+        for message in moves
+            .into_iter()
+            .filter_map(|it| self.message(&state, it, headline.as_deref()))
+        {
             self.dispatcher.send(&message);
         }
         for (subject, notification) in tracker.compare(&active, timing.lease, now) {
@@ -165,7 +196,10 @@ impl Notifier {
     }
 
     fn has_quorum(&self) -> bool {
-        self.shared.node.quorum.is_known::<TokioRuntime>(&timing(&self.shared.node.raft))
+        self.shared
+            .node
+            .quorum
+            .is_known::<TokioRuntime>(&timing(&self.shared.node.raft))
             && Voters::of(&self.shared).are_quorum()
     }
 
@@ -173,17 +207,29 @@ impl Notifier {
     fn report_quorum(&self, alarm: &mut QuorumAlarm) {
         let (node, state) = (&self.shared.node, self.shared.node.raft.state());
         let is_lost = !node.quorum.is_known::<TokioRuntime>(&timing(&node.raft));
-        if !node.raft.status().borrow().voters().any(|voter| voter == node.me) {
+        if !node
+            .raft
+            .status()
+            .borrow()
+            .voters()
+            .any(|voter| voter == node.me)
+        {
             return;
         }
         let loss = is_lost.then(|| headline::quorum_loss(&self.shared, &state));
         let had_quorum = node.quorum.age::<TokioRuntime>().is_some();
         match alarm.next(loss.as_ref(), had_quorum, TokioRuntime::boot_now()) {
-            Some(QuorumMessage::Send(it)) if let Some(message) = self.message(&state, it.clone(), None) => {
-                self.dispatcher.send_alarm(problem_messages::NO_QUORUM, &message);
+            Some(QuorumMessage::Send(it))
+                if let Some(message) = self.message(&state, it.clone(), None) =>
+            {
+                self.dispatcher
+                    .send_alarm(problem_messages::NO_QUORUM, &message);
             }
-            Some(QuorumMessage::End(it)) if let Some(message) = self.message(&state, it.clone(), None) => {
-                self.dispatcher.end_alarm_if_delivered(problem_messages::NO_QUORUM, &message);
+            Some(QuorumMessage::End(it))
+                if let Some(message) = self.message(&state, it.clone(), None) =>
+            {
+                self.dispatcher
+                    .end_alarm_if_delivered(problem_messages::NO_QUORUM, &message);
             }
             _ => {}
         }
@@ -191,8 +237,12 @@ impl Notifier {
 
     /// Exchanges the open alarms with the leader while this node follows. Never returns.
     async fn copy_open_alarms(&self) {
-        let (Context { me, raft, peers, .. }, alarm_tracker) =
-            (&*self.shared.node, &self.shared.alarm_tracker);
+        let (
+            Context {
+                me, raft, peers, ..
+            },
+            alarm_tracker,
+        ) = (&*self.shared.node, &self.shared.alarm_tracker);
         let status = raft.status();
         loop {
             sleep(ALARM_INTERVAL).await;
@@ -200,12 +250,18 @@ impl Notifier {
                 let status = status.borrow();
                 (status.leader, status.term)
             };
-            let Some(leader) = leader.filter(|leader| leader != me && !self.dispatcher.is_idle()) else {
+            let Some(leader) = leader.filter(|leader| leader != me && !self.dispatcher.is_idle())
+            else {
                 continue;
             };
-            let Some(handover) = alarm_tracker.lock().handover(term) else { continue };
+            let Some(handover) = alarm_tracker.lock().handover(term) else {
+                continue;
+            };
             // A leader that knows no target, or of an older version, refuses. The copy then waits for a later leader.
-            if let Ok(open) = peers.exchange_alarms(leader, term, handover, COPY_TIMEOUT).await {
+            if let Ok(open) = peers
+                .exchange_alarms(leader, term, handover, COPY_TIMEOUT)
+                .await
+            {
                 alarm_tracker.lock().store_copy(term, open);
             }
         }
@@ -214,10 +270,17 @@ impl Notifier {
     async fn notice(&self, notice: &Notice) {
         let state = self.shared.node.raft.state();
         let notification = notification_text::of_notice(notice, &|node| state.node_name(node));
-        self.send(&state, notification.filter(|_| self.has_quorum())).await;
+        self.send(&state, notification.filter(|_| self.has_quorum()))
+            .await;
     }
 
-    async fn event(&self, event: &Event, state: &State, moves: &mut BegunMoves, held: &mut HeldMoves) {
+    async fn event(
+        &self,
+        event: &Event,
+        state: &State,
+        moves: &mut BegunMoves,
+        held: &mut HeldMoves,
+    ) {
         if let Event::OperationEnded { ip, .. } = event {
             moves.end(ip);
         }
@@ -228,16 +291,33 @@ impl Notifier {
         match event {
             Event::TrialChanged(trial) => {
                 // The headline is still that of the undone change.
-                let message = notification_text::of_trial(trial).and_then(|it| self.message(state, it, None));
+                let message =
+                    notification_text::of_trial(trial).and_then(|it| self.message(state, it, None));
                 message.inspect(|message| self.dispatcher.send(message));
             }
-            Event::OperationEnded { operation, outcome, .. } => {
-                let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else {
+            Event::OperationEnded {
+                operation, outcome, ..
+            } => {
+                let Some(ended) = state
+                    .history
+                    .iter()
+                    .rev()
+                    .find(|known| known.id == *operation)
+                else {
                     return;
                 };
-                match ended.from.as_ref().filter(|_| *outcome == Outcome::Verified) {
-                    Some(former) => held.hold(former.node, Arc::clone(ended), TokioRuntime::boot_now()),
-                    None => self.send(state, notification_text::ended(state, ended, *outcome)).await,
+                match ended
+                    .from
+                    .as_ref()
+                    .filter(|_| *outcome == Outcome::Verified)
+                {
+                    Some(former) => {
+                        held.hold(former.node, Arc::clone(ended), TokioRuntime::boot_now())
+                    }
+                    None => {
+                        self.send(state, notification_text::ended(state, ended, *outcome))
+                            .await
+                    }
                 }
             }
             _ => {}
@@ -245,15 +325,26 @@ impl Notifier {
     }
 
     async fn send(&self, state: &State, notification: Option<Notification>) {
-        let Some(notification) = notification.filter(|_| !self.dispatcher.is_idle()) else { return };
+        let Some(notification) = notification.filter(|_| !self.dispatcher.is_idle()) else {
+            return;
+        };
         let headline = headline::of_leader(&self.shared).await;
-        if let Some(message) = self.message(state, notification, headline.as_ref().map(|it| &*it.text)) {
+        if let Some(message) =
+            self.message(state, notification, headline.as_ref().map(|it| &*it.text))
+        {
             self.dispatcher.send(&message);
         }
     }
 
-    fn message(&self, state: &State, notification: Notification, headline: Option<&str>) -> Option<Message> {
-        let notification = headline.into_iter().fold(notification, Notification::with_headline);
+    fn message(
+        &self,
+        state: &State,
+        notification: Notification,
+        headline: Option<&str>,
+    ) -> Option<Message> {
+        let notification = headline
+            .into_iter()
+            .fold(notification, Notification::with_headline);
         Some(Message {
             version: Message::VERSION,
             cluster: state.spec.as_ref()?.cluster.clone(),

@@ -10,7 +10,8 @@ use crate::tasks::traffic::media;
 use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_cluster_tasks::{
-    ClientActivity, HostFacts, HostObservations, NodeRuntime, ObservationChange, PermitIssuer, ProxyFacts,
+    ClientActivity, HostFacts, HostObservations, NodeRuntime, ObservationChange, PermitIssuer,
+    ProxyFacts,
 };
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{MediaView, UpstreamView};
@@ -50,7 +51,8 @@ impl HostObservations for ObservationSources {
         let announced = self.announced.now();
         for (upstream, seen) in &announced {
             if let Some(record) = state.announced.get(upstream) {
-                media::announced_gauge(upstream, record.address).set(u8::from(*seen == Ok(record.address)));
+                media::announced_gauge(upstream, record.address)
+                    .set(u8::from(*seen == Ok(record.address)));
             }
         }
         HostFacts {
@@ -58,7 +60,11 @@ impl HostObservations for ObservationSources {
             format_max: Format::NEWEST,
             has_votes: !self.upstreams.is_empty(),
             is_site_reachable: self.upstreams.is_site_reachable(),
-            proxy: self.shared.relay.as_ref().map(|host| proxy_facts(host, self.has_program)),
+            proxy: self
+                .shared
+                .relay
+                .as_ref()
+                .map(|host| proxy_facts(host, self.has_program)),
             obstacles: Arc::new(self.obstacles.now(state)),
             announced,
             redis: self.shared.redis.view(self.permits.as_ref()),
@@ -67,12 +73,20 @@ impl HostObservations for ObservationSources {
     }
 
     fn missing_certificate(&self) -> Option<String> {
-        self.shared.proxy.as_ref()?.certificates().unusable_reason(TokioRuntime::wall_now())
+        self.shared
+            .proxy
+            .as_ref()?
+            .certificates()
+            .unusable_reason(TokioRuntime::wall_now())
     }
 
     fn clients(&self, ip: &FloatingIpSpec) -> ClientActivity {
-        let clients =
-            self.shared.proxy.as_ref().map(|proxy| proxy.last_clients(&ip.name)).unwrap_or_default();
+        let clients = self
+            .shared
+            .proxy
+            .as_ref()
+            .map(|proxy| proxy.last_clients(&ip.name))
+            .unwrap_or_default();
         ClientActivity {
             connected: clients.any,
             connected_routed: clients.routed,
@@ -96,7 +110,12 @@ impl HostObservations for ObservationSources {
 
 fn proxy_facts(host: &HostRelay, has_program: bool) -> ProxyFacts {
     ProxyFacts {
-        rooms: host.proxy.live_rooms().iter().map(|(room, _)| *room).collect(),
+        rooms: host
+            .proxy
+            .live_rooms()
+            .iter()
+            .map(|(room, _)| *room)
+            .collect(),
         tunnels: host.proxy.load().tunnels,
         streams: host.proxy.floating_requests(),
         stranded_tunnels: u32::try_from(host.stranded_tunnels(|_| true).len()).unwrap_or(u32::MAX),

@@ -13,7 +13,9 @@ use std::time::Duration;
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
 use twinsite_consensus::grpc::GrpcTransport;
 use twinsite_consensus::pb::{Blank, ExchangeRequest, exchange_request::Body};
-use twinsite_consensus::{RaftDestination, RaftTrafficClass, TokioRuntime, Transport, TransportError};
+use twinsite_consensus::{
+    RaftDestination, RaftTrafficClass, TokioRuntime, Transport, TransportError,
+};
 use twinsite_model::WallTime;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::NodeSpec;
@@ -49,8 +51,10 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
         Err(error) => return Some(error.to_string()),
     };
     let (cluster, dial) = (&loaded.spec.cluster, &loaded.node.dial);
-    let tls =
-        credentials.peer_tls().ok().map(|tls| tls.checking(shared.node.raft.membership_check().clone()));
+    let tls = credentials
+        .peer_tls()
+        .ok()
+        .map(|tls| tls.checking(shared.node.raft.membership_check().clone()));
     let ways = PeerProber {
         handshake: TlsProbe::new(&credentials, cluster).ok(),
         transport: GrpcTransport::new(cluster.clone(), dial.clone(), tls),
@@ -59,17 +63,26 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
     let state = shared.node.raft.state();
     let spec = state.spec.as_deref().unwrap_or(&loaded.spec);
     let leader = shared.node.raft.status().borrow().leader;
-    let mut others: Vec<_> = spec.nodes.iter().filter(|node| node.id != shared.node.me).collect();
+    let mut others: Vec<_> = spec
+        .nodes
+        .iter()
+        .filter(|node| node.id != shared.node.me)
+        .collect();
     // Probe the leader first, because it knows every member.
     others.sort_by_key(|node| Some(node.id) != leader);
-    let probes = others.into_iter().take(ASKED_MAX).map(async |node| (node, ways.probe(shared, node).await));
+    let probes = others
+        .into_iter()
+        .take(ASKED_MAX)
+        .map(async |node| (node, ways.probe(shared, node).await));
     let answers = join_all(probes).await;
     let now = TokioRuntime::wall_now();
     let own = CertificateStatus::of(&credentials)
         .map_or_else(Some, |own| own.problem(cluster, shared.node.me, now))
         .map(|problem| match problem {
             // A clock that is years ahead looks the same.
-            CertificateProblem::Ended(_) => format!("{problem}; the clock of this host is at {}", day(now)),
+            CertificateProblem::Ended(_) => {
+                format!("{problem}; the clock of this host is at {}", day(now))
+            }
             _ => problem.to_string(),
         });
     reason(shared.name.as_str(), &answers, own, now)
@@ -89,15 +102,23 @@ impl PeerProber<'_> {
         {
             return PeerProbeResult::NoConnection(mismatch);
         }
-        if let Err(PeerError::Refused { why, .. }) = shared.node.peers.ping(node.id, TIMEOUT).await {
+        if let Err(PeerError::Refused { why, .. }) = shared.node.peers.ping(node.id, TIMEOUT).await
+        {
             return PeerProbeResult::Refused(why);
         }
         let greeting = ExchangeRequest {
             header: Some(shared.node.raft.header(node.id)),
             body: Some(Body::Greeting(Blank {})),
         };
-        let to = RaftDestination { node: node.id, address: node.peer.to_string() };
-        match self.transport.exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT).await {
+        let to = RaftDestination {
+            node: node.id,
+            address: node.peer.to_string(),
+        };
+        match self
+            .transport
+            .exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT)
+            .await
+        {
             Err(TransportError::Refused(why)) => PeerProbeResult::Refused(why),
             // A timeout is inconclusive, so the node is probed again later.
             Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
@@ -125,10 +146,17 @@ fn reason(
     if let Some(refused) = refused {
         return Some(refused);
     }
-    if answers.is_empty() || answers.iter().any(|(_, answer)| *answer == PeerProbeResult::Accepted) {
+    if answers.is_empty()
+        || answers
+            .iter()
+            .any(|(_, answer)| *answer == PeerProbeResult::Accepted)
+    {
         return None;
     }
-    if let Some((node, _)) = answers.iter().find(|(_, answer)| *answer == PeerProbeResult::OtherHistory) {
+    if let Some((node, _)) = answers
+        .iter()
+        .find(|(_, answer)| *answer == PeerProbeResult::OtherHistory)
+    {
         return Some(format!(
             "{} has another history than this node, because the cluster was founded twice: either may have the only real history, so delete no data; choose one, and give the other a new node id with `twinsite members replace`",
             node.name
@@ -201,7 +229,12 @@ mod tests {
     fn found(answers: &[PeerProbeResult], own: Option<&str>) -> Option<String> {
         let nodes = nodes();
         let answers: Vec<_> = nodes.iter().skip(1).zip(answers.iter().cloned()).collect();
-        reason("gra-1", &answers, own.map(str::to_owned), WallTime(86_400_000))
+        reason(
+            "gra-1",
+            &answers,
+            own.map(str::to_owned),
+            WallTime(86_400_000),
+        )
     }
 
     fn unreachable() -> PeerProbeResult {
@@ -211,9 +244,16 @@ mod tests {
     #[test]
     fn one_accepting_peer_suffices_unless_another_refuses() {
         assert_eq!(found(&[], None), None, "a node alone");
-        assert_eq!(found(&[unreachable(), PeerProbeResult::Accepted], Some("ended")), None);
+        assert_eq!(
+            found(&[unreachable(), PeerProbeResult::Accepted], Some("ended")),
+            None
+        );
         let disk = MessageRejection::OtherDisk(NodeId(1)).to_string();
-        let diagnosis = found(&[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)], None).unwrap();
+        let diagnosis = found(
+            &[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)],
+            None,
+        )
+        .unwrap();
         assert!(
             diagnosis.contains("another disk") && diagnosis.contains("members replace gra-1"),
             "{diagnosis}"
@@ -222,15 +262,23 @@ mod tests {
 
     #[test]
     fn another_history_counts_only_if_no_peer_accepts() {
-        assert_eq!(found(&[PeerProbeResult::OtherHistory, PeerProbeResult::Accepted], None), None);
+        assert_eq!(
+            found(
+                &[PeerProbeResult::OtherHistory, PeerProbeResult::Accepted],
+                None
+            ),
+            None
+        );
         let diagnosis = found(&[PeerProbeResult::OtherHistory, unreachable()], None).unwrap();
         assert!(diagnosis.contains("founded twice"), "{diagnosis}");
     }
 
     #[test]
     fn a_refusal_text_maps_to_its_remedy() {
-        let removed =
-            [MessageRejection::Retired(NodeId(1)).to_string(), "node 1 was removed permanently".to_owned()];
+        let removed = [
+            MessageRejection::Retired(NodeId(1)).to_string(),
+            "node 1 was removed permanently".to_owned(),
+        ];
         for why in removed {
             let diagnosis = found(&[PeerProbeResult::Refused(why)], None).unwrap();
             assert!(
@@ -238,11 +286,19 @@ mod tests {
                 "{diagnosis}"
             );
         }
-        let diagnosis =
-            found(&[PeerProbeResult::Refused("node 9 is not in the specification".to_owned())], None)
-                .unwrap();
+        let diagnosis = found(
+            &[PeerProbeResult::Refused(
+                "node 9 is not in the specification".to_owned(),
+            )],
+            None,
+        )
+        .unwrap();
         assert!(diagnosis.contains("`twinsite members add`"), "{diagnosis}");
-        let diagnosis = found(&[PeerProbeResult::Refused("something new".to_owned())], None).unwrap();
+        let diagnosis = found(
+            &[PeerProbeResult::Refused("something new".to_owned())],
+            None,
+        )
+        .unwrap();
         assert!(diagnosis.contains("something new"), "{diagnosis}");
     }
 
@@ -250,12 +306,19 @@ mod tests {
     fn a_specific_reason_beats_unreachability() {
         let diagnosis = found(&[unreachable(), unreachable()], None).unwrap();
         assert!(
-            diagnosis.contains("no other node is reached") && diagnosis.contains("connection refused"),
+            diagnosis.contains("no other node is reached")
+                && diagnosis.contains("connection refused"),
             "{diagnosis}"
         );
         let clock = PeerProbeResult::NoConnection(TlsProbeError::TheirsBeginsLater);
         let diagnosis = found(&[unreachable(), clock.clone()], None).unwrap();
-        assert!(diagnosis.contains("1970-01-02") && diagnosis.contains("set the clock"), "{diagnosis}");
-        assert_eq!(found(&[unreachable(), clock], Some("it has ended")).unwrap(), "it has ended");
+        assert!(
+            diagnosis.contains("1970-01-02") && diagnosis.contains("set the clock"),
+            "{diagnosis}"
+        );
+        assert_eq!(
+            found(&[unreachable(), clock], Some("it has ended")).unwrap(),
+            "it has ended"
+        );
     }
 }

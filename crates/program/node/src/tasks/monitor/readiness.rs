@@ -58,7 +58,11 @@ impl Readiness {
         if !self.0.running.load(Ordering::Relaxed) {
             return Err(String::new());
         }
-        self.0.problem.load().as_ref().map_or(Ok(()), |problem| Err(problem.to_string()))
+        self.0
+            .problem
+            .load()
+            .as_ref()
+            .map_or(Ok(()), |problem| Err(problem.to_string()))
     }
 
     fn set_problem(&self, problem: Option<String>) {
@@ -83,7 +87,11 @@ pub(crate) struct ReadinessMonitor {
 impl ReadinessMonitor {
     /// Repeats the checks. Never returns.
     pub(crate) async fn run(self) {
-        join(self.check_readiness(), self_check::run(&self.shared, &self.loaded.node)).await;
+        join(
+            self.check_readiness(),
+            self_check::run(&self.shared, &self.loaded.node),
+        )
+        .await;
     }
 
     async fn check_readiness(&self) {
@@ -103,9 +111,16 @@ impl ReadinessMonitor {
                 unable_to_serve(&state, self.shared.node.me, &obstacles)
             };
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
-            let recorded = state.nodes.get(&self.shared.node.me).map(|known| known.incarnation);
-            let restored = (recorded > Some(self.shared.node.incarnation)).then(|| RESTORED.to_owned());
-            let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
+            let recorded = state
+                .nodes
+                .get(&self.shared.node.me)
+                .map(|known| known.incarnation);
+            let restored =
+                (recorded > Some(self.shared.node.incarnation)).then(|| RESTORED.to_owned());
+            let problem = removed
+                .or_else(|| isolated.clone())
+                .or(restored)
+                .or_else(unable);
             self.shared.readiness.set_problem(problem.clone());
             report.publish(&self.about, problem, now);
             record_success();
@@ -117,7 +132,10 @@ impl ReadinessMonitor {
     fn is_in_touch(&self) -> bool {
         let shared = &self.shared;
         let heard: BTreeSet<NodeId> = shared.node.peers_heard.lock().clone();
-        let quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
+        let quorum = shared
+            .node
+            .quorum
+            .is_known::<TokioRuntime>(&timing(&shared.node.raft));
         let is_alone = shared.node.raft.status().borrow().members.len() == 1;
         quorum && (is_alone || !heard.is_empty()) && shared.node.raft.state().spec.is_some()
     }
@@ -134,7 +152,10 @@ struct DiagnosisSchedule {
 
 impl DiagnosisSchedule {
     const fn new(start: Instant) -> Self {
-        Self { since: Some(start), asked_at: None }
+        Self {
+            since: Some(start),
+            asked_at: None,
+        }
     }
 
     fn is_due(&mut self, in_touch: bool, now: Instant) -> bool {
@@ -177,8 +198,10 @@ impl ReadinessLog {
             _ => {}
         }
         if problem != self.last_problem {
-            let status =
-                problem.as_ref().map_or_else(|| about.to_owned(), |why| format!("{about}: NOT READY: {why}"));
+            let status = problem.as_ref().map_or_else(
+                || about.to_owned(),
+                |why| format!("{about}: NOT READY: {why}"),
+            );
             service_manager::status(&status);
             self.last_problem = problem;
         }
@@ -195,7 +218,9 @@ mod tests {
         assert_eq!(readiness.get(), Err(String::new()));
         readiness.set(true);
         assert_eq!(readiness.get(), Ok(()));
-        readiness.clone().set_problem(Some("its clock is wrong".to_owned()));
+        readiness
+            .clone()
+            .set_problem(Some("its clock is wrong".to_owned()));
         assert_eq!(readiness.get(), Err("its clock is wrong".to_owned()));
         readiness.set_problem(None);
         assert_eq!(readiness.get(), Ok(()));
@@ -205,12 +230,18 @@ mod tests {
     fn peers_are_probed_after_start_and_on_lost_contact() {
         let start = Instant::now();
         let mut doubt = DiagnosisSchedule::new(start);
-        assert!(!doubt.is_due(true, start), "the others may be starting, too");
+        assert!(
+            !doubt.is_due(true, start),
+            "the others may be starting, too"
+        );
         let soon = start + ALONE_MAX;
         assert!(doubt.is_due(true, soon));
         doubt.record_result(false, soon);
         assert!(!doubt.is_due(true, soon));
-        assert!(doubt.is_due(true, soon + ASK_EVERY), "until they accept this node");
+        assert!(
+            doubt.is_due(true, soon + ASK_EVERY),
+            "until they accept this node"
+        );
         doubt.record_result(true, soon + ASK_EVERY);
         let later = start + Duration::from_hours(1);
         assert!(!doubt.is_due(true, later));
@@ -230,6 +261,9 @@ mod tests {
         report.publish("gra-1", None, begin + LOG_EVERY);
         assert_eq!((&report.last_problem, report.is_open), (&None, false));
         report.publish("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
-        assert!(!report.is_open, "it goes to and fro, and the journal has a line already");
+        assert!(
+            !report.is_open,
+            "it goes to and fro, and the journal has a line already"
+        );
     }
 }

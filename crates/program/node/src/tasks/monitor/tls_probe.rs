@@ -65,7 +65,9 @@ impl TlsProbeError {
             Self::OtherAuthority => format!(
                 "{other} has a certificate from a different authority than this node: copy this host's files again from the cluster's folder"
             ),
-            Self::LargePacketsLost => format!("{other} cannot be reached by TLS: {LARGE_PACKETS_LOST}"),
+            Self::LargePacketsLost => {
+                format!("{other} cannot be reached by TLS: {LARGE_PACKETS_LOST}")
+            }
             Self::Unreachable(why) => format!("{other} is unreachable: {why}"),
             Self::Other(why) => format!("{other} and this node cannot communicate: {why}"),
         }
@@ -89,7 +91,9 @@ impl TlsProbe {
     pub fn new(credentials: &TlsCredentials, cluster: &ClusterName) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
         for authority in CertificateDer::pem_slice_iter(credentials.ca()) {
-            roots.add(authority.map_err(io::Error::other)?).map_err(io::Error::other)?;
+            roots
+                .add(authority.map_err(io::Error::other)?)
+                .map_err(io::Error::other)?;
         }
         let chain: Vec<_> = CertificateDer::pem_slice_iter(credentials.cert())
             .collect::<Result<_, _>>()
@@ -105,7 +109,9 @@ impl TlsProbe {
             Ok(TlsConnector::from(Arc::new(config)))
         };
         let mut classical = crypto_provider();
-        classical.kx_groups.retain(|group| !group.name().post_quantum_secure());
+        classical
+            .kx_groups
+            .retain(|group| !group.name().post_quantum_secure());
         Ok(Self {
             connector: connector(crypto_provider()).map_err(io::Error::other)?,
             small_connector: connector(classical).map_err(io::Error::other)?,
@@ -121,12 +127,16 @@ impl TlsProbe {
             &self.small_connector,
             connect_with_segment_size(address, SMALL_SEGMENT_BYTES),
         );
-        match tokio::join!(tokio::time::timeout(timeout, large), tokio::time::timeout(timeout, small)) {
+        match tokio::join!(
+            tokio::time::timeout(timeout, large),
+            tokio::time::timeout(timeout, small)
+        ) {
             (Ok(result), _) => result,
             (Err(_), Ok(Ok(()))) => Err(TlsProbeError::LargePacketsLost),
-            (Err(_), _) => {
-                Err(TlsProbeError::Unreachable(format!("no answer within {} s", timeout.as_secs_f32())))
-            }
+            (Err(_), _) => Err(TlsProbeError::Unreachable(format!(
+                "no answer within {} s",
+                timeout.as_secs_f32()
+            ))),
         }
     }
 
@@ -148,9 +158,13 @@ impl TlsProbe {
     ) -> Result<(), TlsProbeError> {
         let unreachable = |error: io::Error| TlsProbeError::Unreachable(error.to_string());
         let stream = connecting.await.map_err(unreachable)?;
-        let mut tls =
-            connector.connect(self.name.clone(), stream).await.map_err(|error| classify_error(&error))?;
-        tls.write_all(PREFACE).await.map_err(|error| classify_error(&error))?;
+        let mut tls = connector
+            .connect(self.name.clone(), stream)
+            .await
+            .map_err(|error| classify_error(&error))?;
+        tls.write_all(PREFACE)
+            .await
+            .map_err(|error| classify_error(&error))?;
         // The server verifies the client's certificate after the client considers the handshake complete (RFC
         // 8446 section 2).
         match tls.read_u8().await {
@@ -161,7 +175,9 @@ impl TlsProbe {
 }
 
 fn classify_error(error: &io::Error) -> TlsProbeError {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    let cause = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {
         Some(rustls::Error::InvalidCertificate(problem)) => match problem {
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
@@ -171,13 +187,19 @@ fn classify_error(error: &io::Error) -> TlsProbeError {
                 TlsProbeError::TheirsHasEnded
             }
             // The CA of a recreated cluster has the same name but another key.
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => TlsProbeError::OtherAuthority,
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                TlsProbeError::OtherAuthority
+            }
             other => TlsProbeError::Other(other.to_string()),
         },
         Some(rustls::Error::AlertReceived(alert)) => match alert {
             AlertDescription::CertificateExpired => TlsProbeError::OursOutOfTime,
-            AlertDescription::UnknownCA | AlertDescription::DecryptError => TlsProbeError::OtherAuthority,
-            other => TlsProbeError::Other(format!("it refuses this node's certificate ({other:?})")),
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+                TlsProbeError::OtherAuthority
+            }
+            other => {
+                TlsProbeError::Other(format!("it refuses this node's certificate ({other:?})"))
+            }
         },
         _ => TlsProbeError::Other(error.to_string()),
     }
@@ -198,15 +220,21 @@ mod tests {
     fn authority() -> Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "authority");
-        CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
-            .unwrap()
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "authority");
+        CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap()
     }
 
     /// Returns node credentials that are valid between 1 January of two years.
     fn credentials(authority: &Authority, [from, until]: [i32; 2]) -> TlsCredentials {
         let mut params = CertificateParams::new(["demo.twinsite.internal".to_owned()]).unwrap();
-        (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
+        (params.not_before, params.not_after) =
+            (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, authority).unwrap();
         let [ca, cert, key] =
@@ -214,7 +242,10 @@ mod tests {
         TlsCredentials::from_pem(ca, cert, key).unwrap()
     }
 
-    async fn attempt_handshake(ours: &TlsCredentials, theirs: &TlsCredentials) -> Result<(), TlsProbeError> {
+    async fn attempt_handshake(
+        ours: &TlsCredentials,
+        theirs: &TlsCredentials,
+    ) -> Result<(), TlsProbeError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
@@ -223,10 +254,15 @@ mod tests {
         let tls = ServerTlsConfig::new()
             .identity(Identity::from_pem(theirs.cert(), theirs.key()))
             .client_ca_root(Certificate::from_pem(theirs.ca()));
-        let server = Server::builder().tls_config(tls).unwrap().add_service(service);
+        let server = Server::builder()
+            .tls_config(tls)
+            .unwrap()
+            .add_service(service);
         let stopped = stop.clone().cancelled_owned();
         tokio::spawn(async move {
-            server.serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped).await
+            server
+                .serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped)
+                .await
         });
         let handshake = TlsProbe::new(ours, &ClusterName::new("demo").unwrap()).unwrap();
         let result = handshake.probe(address, TIMEOUT).await;
@@ -240,8 +276,14 @@ mod tests {
         let (good, ended, later) = ([2020, 2999], [2020, 2021], [2998, 2999]);
         let node = |years| credentials(&one, years);
         assert_eq!(attempt_handshake(&node(good), &node(good)).await, Ok(()));
-        assert_eq!(attempt_handshake(&node(good), &node(ended)).await, Err(TlsProbeError::TheirsHasEnded));
-        assert_eq!(attempt_handshake(&node(good), &node(later)).await, Err(TlsProbeError::TheirsBeginsLater));
+        assert_eq!(
+            attempt_handshake(&node(good), &node(ended)).await,
+            Err(TlsProbeError::TheirsHasEnded)
+        );
+        assert_eq!(
+            attempt_handshake(&node(good), &node(later)).await,
+            Err(TlsProbeError::TheirsBeginsLater)
+        );
         for years in [ended, later] {
             assert_eq!(
                 attempt_handshake(&node(years), &node(good)).await,
@@ -250,11 +292,20 @@ mod tests {
             );
         }
         let foreign_host = credentials(&other, good);
-        assert_eq!(attempt_handshake(&foreign_host, &node(good)).await, Err(TlsProbeError::OtherAuthority));
+        assert_eq!(
+            attempt_handshake(&foreign_host, &node(good)).await,
+            Err(TlsProbeError::OtherAuthority)
+        );
         // The certificate is from the other CA, but `ca` is correct, so only the server detects the mismatch.
-        let (cert, key) = (foreign_host.cert().to_owned(), foreign_host.key().to_owned());
+        let (cert, key) = (
+            foreign_host.cert().to_owned(),
+            foreign_host.key().to_owned(),
+        );
         let half = TlsCredentials::from_pem(one.pem().into_bytes(), cert, key).unwrap();
-        assert_eq!(attempt_handshake(&half, &node(good)).await, Err(TlsProbeError::OtherAuthority));
+        assert_eq!(
+            attempt_handshake(&half, &node(good)).await,
+            Err(TlsProbeError::OtherAuthority)
+        );
     }
 
     #[tokio::test]
@@ -263,9 +314,15 @@ mod tests {
         let (socket, one) = (tokio::net::TcpSocket::new_v4().unwrap(), authority());
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap();
-        let handshake =
-            TlsProbe::new(&credentials(&one, [2020, 2999]), &ClusterName::new("demo").unwrap()).unwrap();
+        let handshake = TlsProbe::new(
+            &credentials(&one, [2020, 2999]),
+            &ClusterName::new("demo").unwrap(),
+        )
+        .unwrap();
         let result = handshake.probe(address, TIMEOUT).await;
-        assert!(matches!(result, Err(TlsProbeError::Unreachable(_))), "{result:?}");
+        assert!(
+            matches!(result, Err(TlsProbeError::Unreachable(_))),
+            "{result:?}"
+        );
     }
 }

@@ -25,14 +25,23 @@ pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
     loop {
         record_success();
         reviews.tick().await;
-        shared.node.faults.set(FaultKind::Requests, proxy.review_requests());
-        shared.node.faults.set(FaultKind::Overload, proxy.overload());
+        shared
+            .node
+            .faults
+            .set(FaultKind::Requests, proxy.review_requests());
+        shared
+            .node
+            .faults
+            .set(FaultKind::Overload, proxy.overload());
         shared.probes.show_ejected(proxy.ejected());
         // Probes find the shortage on a standby too.
         let count = proxy.port_shortages() + shared.probes.port_shortages();
         if std::mem::replace(&mut shortages, count) != count {
             short_until = Instant::now() + SHORTAGE_HOLD;
         }
-        shared.node.faults.set(FaultKind::Ports, (Instant::now() < short_until).then(|| NO_PORTS.to_owned()));
+        shared.node.faults.set(
+            FaultKind::Ports,
+            (Instant::now() < short_until).then(|| NO_PORTS.to_owned()),
+        );
     }
 }

@@ -36,7 +36,11 @@ impl TrafficHistory {
 
     pub(crate) fn response(&self) -> v1::GetTrafficResponse {
         let [routes, upstreams] = self.0.lock().each_ref().map(History::busiest);
-        v1::GetTrafficResponse { interval_ms: POINT_MS, routes, upstreams }
+        v1::GetTrafficResponse {
+            interval_ms: POINT_MS,
+            routes,
+            upstreams,
+        }
     }
 }
 
@@ -62,7 +66,9 @@ impl History {
                 continue;
             }
             let points = self.points.entry(name.clone()).or_default();
-            let mut point = points.pop_back_if(|point| point.at_ms == at_ms).unwrap_or_default();
+            let mut point = points
+                .pop_back_if(|point| point.at_ms == at_ms)
+                .unwrap_or_default();
             point.at_ms = at_ms;
             point.requests += total.requests - last.requests;
             point.errors += total.errors.saturating_sub(last.errors);
@@ -78,10 +84,15 @@ impl History {
 
     fn busiest(&self) -> Vec<v1::TrafficSeries> {
         let mut all: Vec<_> = self.points.iter().collect();
-        all.sort_by_cached_key(|(_, points)| Reverse(points.iter().map(|point| point.requests).sum::<u64>()));
+        all.sort_by_cached_key(|(_, points)| {
+            Reverse(points.iter().map(|point| point.requests).sum::<u64>())
+        });
         let busiest = all.into_iter().take(SERIES_MAX);
         busiest
-            .map(|(name, points)| v1::TrafficSeries { name: name.clone(), points: points.clone().into() })
+            .map(|(name, points)| v1::TrafficSeries {
+                name: name.clone(),
+                points: points.clone().into(),
+            })
             .collect()
     }
 }
@@ -95,16 +106,33 @@ mod tests {
         let mut history = History::default();
         let mut add = |second: u64, requests, errors| {
             history.add(
-                [("web".to_owned(), RequestTotals { requests, errors, microseconds: 0 })].into(),
+                [(
+                    "web".to_owned(),
+                    RequestTotals {
+                        requests,
+                        errors,
+                        microseconds: 0,
+                    },
+                )]
+                .into(),
                 second * 1_000,
             );
-            let points = history.busiest().into_iter().flat_map(|series| series.points);
-            points.map(|point| (point.at_ms / 1_000, point.requests, point.errors)).collect::<Vec<_>>()
+            let points = history
+                .busiest()
+                .into_iter()
+                .flat_map(|series| series.points);
+            points
+                .map(|point| (point.at_ms / 1_000, point.requests, point.errors))
+                .collect::<Vec<_>>()
         };
         add(1, 5, 0);
         assert_eq!(add(4, 9, 1), [(0, 9, 1)]);
         assert_eq!(add(47, 12, 1), [(0, 9, 1), (45, 3, 0)]);
-        assert_eq!(add(901, 2, 2), [(45, 3, 0), (900, 2, 2)], "the counters began again");
+        assert_eq!(
+            add(901, 2, 2),
+            [(45, 3, 0), (900, 2, 2)],
+            "the counters began again"
+        );
         assert_eq!(add(1_800, 2, 2), []);
     }
 }

@@ -6,15 +6,21 @@ const CONTAINER_VARIABLES: [&str; 2] = ["container", "KUBERNETES_SERVICE_HOST"];
 const CONTAINER_PARENTS: [&str; 2] = ["containerd-shim", "conmon"];
 
 pub(super) fn ends_with_this_process() -> bool {
-    let parent = std::fs::read_to_string(format!("/proc/{}/comm", std::os::unix::process::parent_id()));
-    is_unmanaged_container(std::process::id(), parent.unwrap_or_default().trim(), |name| {
-        std::env::var_os(name).is_some()
-    })
+    let parent = std::fs::read_to_string(format!(
+        "/proc/{}/comm",
+        std::os::unix::process::parent_id()
+    ));
+    is_unmanaged_container(
+        std::process::id(),
+        parent.unwrap_or_default().trim(),
+        |name| std::env::var_os(name).is_some(),
+    )
 }
 
 /// `/.dockerenv` is no evidence, because machines that were built from an image have it too.
 fn is_unmanaged_container(pid: u32, parent: &str, is_set: impl Fn(&str) -> bool) -> bool {
-    let is_container = CONTAINER_PARENTS.contains(&parent) || CONTAINER_VARIABLES.into_iter().any(&is_set);
+    let is_container =
+        CONTAINER_PARENTS.contains(&parent) || CONTAINER_VARIABLES.into_iter().any(&is_set);
     pid == 1 || (is_container && !is_set("NOTIFY_SOCKET"))
 }
 
@@ -27,7 +33,11 @@ mod tests {
         let ends = |pid, parent, variables: &[&str]| {
             is_unmanaged_container(pid, parent, |name| variables.contains(&name))
         };
-        assert!(ends(1, "", &[]) && ends(7, "tini", &["container"]) && ends(900, "containerd-shim", &[]));
+        assert!(
+            ends(1, "", &[])
+                && ends(7, "tini", &["container"])
+                && ends(900, "containerd-shim", &[])
+        );
         assert!(!ends(900, "bash", &[]) && !ends(90, "systemd", &["container", "NOTIFY_SOCKET"]));
     }
 }

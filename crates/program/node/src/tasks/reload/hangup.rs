@@ -24,7 +24,9 @@ static IS_SIGNALLED: AtomicBool = AtomicBool::new(false);
 
 /// Runs `twinsite reload` at a signal, so that the installed program checks the files first.
 pub(in crate::tasks) async fn follow_hangups(config_file: PathBuf) {
-    let Ok(mut hangups) = signal(SignalKind::hangup()) else { return };
+    let Ok(mut hangups) = signal(SignalKind::hangup()) else {
+        return;
+    };
     while hangups.recv().await.is_some() {
         if IS_SIGNALLED.swap(true, Ordering::Relaxed) {
             continue;
@@ -44,8 +46,10 @@ pub(in crate::tasks) async fn follow_hangups(config_file: PathBuf) {
 fn run_reload(config_file: &Path) -> io::Result<()> {
     // The kernel adds this to the path after an upgrade has replaced the file.
     let running = std::env::current_exe()?;
-    let installed =
-        running.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map_or(&*running, Path::new);
+    let installed = running
+        .to_str()
+        .and_then(|path| path.strip_suffix(" (deleted)"))
+        .map_or(&*running, Path::new);
     let output = Command::new(installed)
         .args(["reload", "--config"])
         .arg(config_file)
@@ -63,12 +67,16 @@ pub(super) fn needs_stand_in() -> bool {
 }
 
 fn running_stand_in() -> Option<Pid> {
-    Pid::from_raw(std::env::var(STAND_IN_VARIABLE).ok()?.parse().ok()?).filter(|pid| is_running(*pid))
+    Pid::from_raw(std::env::var(STAND_IN_VARIABLE).ok()?.parse().ok()?)
+        .filter(|pid| is_running(*pid))
 }
 
 /// Passes SIGHUP, and the signal behind `ended`, to the present node. Returns when no node runs any more.
 pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(), NodeError> {
-    let failed = |source| NodeError::System { what: "catch signals", source };
+    let failed = |source| NodeError::System {
+        what: "catch signals",
+        source,
+    };
     let (mut hangups, mut node) = (signal(SignalKind::hangup()).map_err(failed)?, None);
     loop {
         // A reloading node lives until its successor listens.
@@ -81,7 +89,9 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
             tokio::time::sleep(SUCCESSOR_POLL).await;
             continue;
         };
-        node = stream.peer_pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        node = stream
+            .peer_pid()
+            .and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let mut is_stopping = false;
         loop {
             let signal = tokio::select! {

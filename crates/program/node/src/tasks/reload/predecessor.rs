@@ -41,7 +41,11 @@ impl Predecessor {
     pub(in crate::tasks) fn succeed(
         shared: &NodeShared,
         data: PathBuf,
-        ReloadOrder { program, caller, state }: ReloadOrder,
+        ReloadOrder {
+            program,
+            caller,
+            state,
+        }: ReloadOrder,
         runtime: &tokio::runtime::Handle,
         ended: CancellationToken,
     ) -> impl Future<Output = Result<(), NodeError>> + use<> {
@@ -64,18 +68,26 @@ impl Predecessor {
             tokio::spawn(hangup::end_with_stand_in(ended.clone()));
             tokio::spawn(stay_guarded(this.data.clone(), this.guarded));
             if let Some(credentials) = this.host.as_ref().map(|host| host.credentials.clone()) {
-                tokio::spawn(follow_stored(this.data.clone(), credentials.membership().clone()));
+                tokio::spawn(follow_stored(
+                    this.data.clone(),
+                    credentials.membership().clone(),
+                ));
                 tokio::spawn(credentials.follow_files_every(CERTIFICATE_INTERVAL, ended.clone()));
             }
             let start = async {
-                match ended.run_until_cancelled(this.start_with_pings(caller)).await {
+                match ended
+                    .run_until_cancelled(this.start_with_pings(caller))
+                    .await
+                {
                     Some(Ok(())) if this.is_stand_in => hangup::stand_in(&this.data, &ended).await,
                     result => result.unwrap_or(Ok(())),
                 }
             };
             let carry = async {
                 if let Some(host) = &this.host {
-                    ended.run_until_cancelled(join(this.carry(host), host.end_hold())).await;
+                    ended
+                        .run_until_cancelled(join(this.carry(host), host.end_hold()))
+                        .await;
                     host.close_all().await;
                 }
             };
@@ -106,11 +118,20 @@ impl Predecessor {
         let former = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
         loop {
             let (response, runs) = match start(&self.program).await {
-                Ok(pid) => (Response::Reloaded(Reloaded { pid, connections: self.connections() }), true),
+                Ok(pid) => (
+                    Response::Reloaded(Reloaded {
+                        pid,
+                        connections: self.connections(),
+                    }),
+                    true,
+                ),
                 Err(error) => {
                     let runs = start(&former).await.is_ok();
-                    let effect =
-                        if runs { "the former program runs again" } else { "this host has no node now" };
+                    let effect = if runs {
+                        "the former program runs again"
+                    } else {
+                        "this host has no node now"
+                    };
                     let why = format!(
                         "{} did not start ({error}), and {effect}; see the node's log",
                         self.program.display()
@@ -125,7 +146,9 @@ impl Predecessor {
                 return Ok(());
             }
             if self.connections() == 0 {
-                return Err(NodeError::Reload("no successor has started; see the errors above".to_owned()));
+                return Err(NodeError::Reload(
+                    "no successor has started; see the errors above".to_owned(),
+                ));
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -133,7 +156,9 @@ impl Predecessor {
 
     fn connections(&self) -> u32 {
         let relayed = |host: &HostRelay| u32::try_from(host.relay.carried()).unwrap_or(u32::MAX);
-        self.host.as_ref().map_or(0, |host| relayed(host).saturating_add(host.proxy.kept(true).connections))
+        self.host.as_ref().map_or(0, |host| {
+            relayed(host).saturating_add(host.proxy.kept(true).connections)
+        })
     }
 
     /// Reports to the node of this host, until no connection depends on this process.
@@ -141,14 +166,25 @@ impl Predecessor {
         let (mut node, mut spec_time) = (None, None);
         while self.connections() > 0 || host.relay.is_needed() {
             host.proxy.close_kept(|_, age| age > host.limit).await;
-            let modified = KnownSpec::path(&self.data).metadata().and_then(|file| file.modified()).ok();
+            let modified = KnownSpec::path(&self.data)
+                .metadata()
+                .and_then(|file| file.modified())
+                .ok();
             if std::mem::replace(&mut spec_time, modified) != modified
                 && let Some(known) = KnownSpec::read(&self.data)
             {
                 host.configure(&known.spec);
             }
-            node = timeout(REPORT_TIMEOUT, self.report(host, node)).await.ok().flatten();
-            sleep(if node.is_some() { REPORT_INTERVAL } else { REPORT_INTERVAL / 10 }).await;
+            node = timeout(REPORT_TIMEOUT, self.report(host, node))
+                .await
+                .ok()
+                .flatten();
+            sleep(if node.is_some() {
+                REPORT_INTERVAL
+            } else {
+                REPORT_INTERVAL / 10
+            })
+            .await;
         }
         tracing::info!("the former process has no connection left");
     }
@@ -159,18 +195,32 @@ impl Predecessor {
             Some(node) => node,
             None => ControlStream::connect(&self.data).await.ok()?,
         };
-        let tunnels =
-            host.proxy.tunnel_places().into_iter().map(|(place, count)| (place.into(), count)).collect();
+        let tunnels = host
+            .proxy
+            .tunnel_places()
+            .into_iter()
+            .map(|(place, count)| (place.into(), count))
+            .collect();
         let silences = Some(host.proxy.upstream_silences());
         let places = match node
-            .call(&Request::Carrying { connections: self.connections(), tunnels, silences })
+            .call(&Request::Carrying {
+                connections: self.connections(),
+                tunnels,
+                silences,
+            })
             .await
             .ok()?
         {
             Response::Close(places) => places,
-            Response::Review { close, lost, closed } => {
+            Response::Review {
+                close,
+                lost,
+                closed,
+            } => {
                 host.proxy.set_lost(&lost);
-                host.proxy.close_kept(|ip, _| ip.is_some_and(|ip| closed.contains(ip))).await;
+                host.proxy
+                    .close_kept(|ip, _| ip.is_some_and(|ip| closed.contains(ip)))
+                    .await;
                 close
             }
             _ => Vec::new(),
@@ -186,25 +236,46 @@ impl Predecessor {
 /// A routed address stays at this host.
 fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
     let Some(spec) = &state.spec else { return };
-    let owned =
-        spec.floating_ips.iter().filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
+    let owned = spec
+        .floating_ips
+        .iter()
+        .filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
     for ip in owned.filter(|ip| !ip.provider.is_routed()) {
         if spec.media.forward {
-            host.reconnect_stranded(ip.address, |_| spec.candidates(ip).any(|node| node.id != me));
+            host.reconnect_stranded(ip.address, |_| {
+                spec.candidates(ip).any(|node| node.id != me)
+            });
             continue;
         }
-        for upstream in
-            spec.http_upstreams().filter(|it| state.expected_announcement(&it.site) == Some(ip.address))
+        for upstream in spec
+            .http_upstreams()
+            .filter(|it| state.expected_announcement(&it.site) == Some(ip.address))
         {
-            host.proxy.rooms_at(&upstream.name).into_iter().for_each(RoomTunnels::end);
+            host.proxy
+                .rooms_at(&upstream.name)
+                .into_iter()
+                .for_each(RoomTunnels::end);
         }
     }
 }
 
 /// Reports to each new guardian, which would otherwise take this process for a hung node.
 async fn stay_guarded(data: PathBuf, incarnation: Option<Incarnation>) -> Option<()> {
-    let guard = GuardianHandle::connect(&data, incarnation?, GUARDIAN_TIMEOUT).await.ok()?;
-    let timeouts = GuardianTimeouts { fit: GUARDIAN_TIMEOUT, alive: GUARDIAN_TIMEOUT };
-    guard.maintain(data, incarnation?, timeouts, |_| {}, CancellationToken::new()).await;
+    let guard = GuardianHandle::connect(&data, incarnation?, GUARDIAN_TIMEOUT)
+        .await
+        .ok()?;
+    let timeouts = GuardianTimeouts {
+        fit: GUARDIAN_TIMEOUT,
+        alive: GUARDIAN_TIMEOUT,
+    };
+    guard
+        .maintain(
+            data,
+            incarnation?,
+            timeouts,
+            |_| {},
+            CancellationToken::new(),
+        )
+        .await;
     Some(())
 }

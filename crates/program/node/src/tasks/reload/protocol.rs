@@ -104,7 +104,10 @@ impl ControlStream {
 
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let mut line = Vec::new();
-        (&mut self.0).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
+        (&mut self.0)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .await?;
         Ok(serde_json::from_slice(&line)?)
     }
 }

@@ -71,7 +71,11 @@ async fn respond(
                     None => Response::Failed("a reload is running".to_owned()),
                     Some(sender) => match admit(&shared).await {
                         Ok(state) => {
-                            return drop(sender.try_send(ReloadOrder { program, caller: stream, state }));
+                            return drop(sender.try_send(ReloadOrder {
+                                program,
+                                caller: stream,
+                                state,
+                            }));
                         }
                         Err(why) => {
                             *orders = Some(sender);
@@ -81,19 +85,36 @@ async fn respond(
                 }
             }
             Request::Tasks => Response::Tasks(shared.node.supervisor.tasks()),
-            Request::Carrying { connections, tunnels, silences } => {
+            Request::Carrying {
+                connections,
+                tunnels,
+                silences,
+            } => {
                 let Some(host) = &shared.relay else { return };
                 host.predecessors.lock().insert(pid, connections);
                 // A starting node has an outdated state, in which an upstream may be missing.
-                let is_current = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
-                let close = if is_current { adopt(host, &mut adopted, tunnels) } else { Vec::new() };
+                let is_current = shared
+                    .node
+                    .quorum
+                    .is_known::<TokioRuntime>(&timing(&shared.node.raft));
+                let close = if is_current {
+                    adopt(host, &mut adopted, tunnels)
+                } else {
+                    Vec::new()
+                };
                 match silences.filter(|_| is_current) {
                     None => Response::Close(close),
                     Some(mut silences) => {
-                        silences.retain(|(upstream, silence)| host.proxy.adopt_activity(upstream, *silence));
+                        silences.retain(|(upstream, silence)| {
+                            host.proxy.adopt_activity(upstream, *silence)
+                        });
                         let lost = silences.into_iter().map(|(upstream, _)| upstream).collect();
                         let closed = closed_addresses(&shared.node.raft.state(), shared.node.me);
-                        Response::Review { close, lost, closed }
+                        Response::Review {
+                            close,
+                            lost,
+                            closed,
+                        }
                     }
                 }
             }
@@ -118,7 +139,8 @@ fn adopt(
         let place = TunnelPlace::from(place);
         let mut tunnels = known.remove(&place).unwrap_or_default();
         tunnels.truncate(count as usize);
-        tunnels.extend((tunnels.len()..count as usize).map_while(|_| host.proxy.adopt_tunnel(&place)));
+        tunnels
+            .extend((tunnels.len()..count as usize).map_while(|_| host.proxy.adopt_tunnel(&place)));
         if tunnels.first().is_none_or(AdoptedTunnel::must_close) {
             closing.push(place.clone().into());
         }
@@ -136,5 +158,7 @@ async fn admit(shared: &NodeShared) -> Result<Arc<State>, String> {
         );
     }
     let traffic = shared.relay.as_ref().map(HostRelay::traffic);
-    admit_reload(&shared.node, traffic.as_ref()).await.map_err(|refusal| refusal.to_string())
+    admit_reload(&shared.node, traffic.as_ref())
+        .await
+        .map_err(|refusal| refusal.to_string())
 }

@@ -20,17 +20,41 @@ const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
 /// Starts `program` with this process's arguments, and returns its PID once it is ready. After an error it has exited.
 pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io::Result<u32> {
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", DETACH, "sh"]).arg(program).args(std::env::args_os().skip(1));
+    shell
+        .args(["-c", DETACH, "sh"])
+        .arg(program)
+        .args(std::env::args_os().skip(1));
     shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
-    let output = shell.env_remove("WATCHDOG_PID").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
-    let pid: u32 = String::from_utf8_lossy(&output.stdout).trim().parse().map_err(io::Error::other)?;
+    let output = shell
+        .env_remove("WATCHDOG_PID")
+        .stdout(Stdio::piped())
+        .spawn()?
+        .wait_with_output()
+        .await?;
+    let pid: u32 = String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .parse()
+        .map_err(io::Error::other)?;
     let exited = || io::Error::other("it exited");
-    let process = Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+    let process =
+        Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
     let (process, began) = (process.ok_or_else(exited)?, Instant::now());
-    while !ControlStream::connect(data).await.is_ok_and(|stream| stream.peer_pid() == Some(pid)) {
+    while !ControlStream::connect(data)
+        .await
+        .is_ok_and(|stream| stream.peer_pid() == Some(pid))
+    {
         let is_late = began.elapsed() > START_TIMEOUT;
-        if poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&Timespec::default())) == Ok(1) {
-            let late = || io::Error::other(format!("it was not ready within {} s", START_TIMEOUT.as_secs()));
+        if poll(
+            &mut [PollFd::new(&process, PollFlags::IN)],
+            Some(&Timespec::default()),
+        ) == Ok(1)
+        {
+            let late = || {
+                io::Error::other(format!(
+                    "it was not ready within {} s",
+                    START_TIMEOUT.as_secs()
+                ))
+            };
             return Err(if is_late { late() } else { exited() });
         }
         if is_late {

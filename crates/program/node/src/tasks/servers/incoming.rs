@@ -52,7 +52,8 @@ pub(crate) fn incoming(
                 match listener.accept().await {
                     Ok((stream, from)) => {
                         let Some(place) = places.try_acquire(from.ip()) else {
-                            metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
+                            metrics::counter!("twinsite_guests_refused_total", "at" => at)
+                                .increment(1);
                             if places.is_full() {
                                 record_failure(format!(
                                     "the {at} port has {OF_ALL_MAX} connections, and rejects more: find their sources (`ss -tn`), and block them"
@@ -62,12 +63,17 @@ pub(crate) fn incoming(
                         };
                         stream.set_nodelay(true).ok(); // only an optimisation
                         return Some((
-                            Ok(AdmittedConnection { stream, accepted_at: boot_now(), _place: place }),
+                            Ok(AdmittedConnection {
+                                stream,
+                                accepted_at: boot_now(),
+                                _place: place,
+                            }),
                             (listener, places, warned),
                         ));
                     }
                     Err(error) => {
-                        metrics::counter!("twinsite_accept_failures_total", "at" => at).increment(1);
+                        metrics::counter!("twinsite_accept_failures_total", "at" => at)
+                            .increment(1);
                         record_failure(format!(
                             "the {at} port cannot accept connections ({error}): raise LimitNOFILE, or restart the node"
                         ));
@@ -104,7 +110,10 @@ impl ConnectionLimiter {
             return None;
         }
         taken.insert(of, own + 1);
-        Some(ConnectionSlot { places: self.clone(), of })
+        Some(ConnectionSlot {
+            places: self.clone(),
+            of,
+        })
     }
 }
 
@@ -162,7 +171,11 @@ impl AsyncRead for AdmittedConnection {
 }
 
 impl AsyncWrite for AdmittedConnection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -195,7 +208,9 @@ mod tests {
     fn one_address_cannot_take_all_slots() {
         let places = ConnectionLimiter::default();
         let address = |last: u8| IpAddr::from([10, 0, 0, last]);
-        let mut held: Vec<_> = (0..OF_ONE_MAX).map(|_| places.try_acquire(address(1)).unwrap()).collect();
+        let mut held: Vec<_> = (0..OF_ONE_MAX)
+            .map(|_| places.try_acquire(address(1)).unwrap())
+            .collect();
         assert!(places.try_acquire(address(1)).is_none());
         assert!(!places.is_full(), "one address causes no fault of the node");
         held.push(places.try_acquire(address(2)).unwrap());
@@ -207,6 +222,9 @@ mod tests {
         assert_eq!(held.len(), OF_ALL_MAX);
         assert!(places.is_full());
         held.clear();
-        assert!(places.counts().is_empty(), "a closed connection takes no memory");
+        assert!(
+            places.counts().is_empty(),
+            "a closed connection takes no memory"
+        );
     }
 }

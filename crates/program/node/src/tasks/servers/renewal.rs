@@ -36,7 +36,11 @@ impl RenewableTransport {
     ) -> Result<Self, TlsError> {
         let tls = credentials.peer_tls()?;
         let first = GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls));
-        Ok(Self { cluster, dial, now: Arc::new(ArcSwap::from_pointee(first)) })
+        Ok(Self {
+            cluster,
+            dial,
+            now: Arc::new(ArcSwap::from_pointee(first)),
+        })
     }
 }
 
@@ -57,7 +61,10 @@ impl Transport for RenewableTransport {
         snapshot: SnapshotTransfer,
         ttl: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
-        self.now.load_full().install_snapshot(to, snapshot, ttl).await
+        self.now
+            .load_full()
+            .install_snapshot(to, snapshot, ttl)
+            .await
     }
 }
 
@@ -69,7 +76,12 @@ pub(crate) fn start(
     supervisor: &Supervisor,
     stop: &CancellationToken,
 ) {
-    let following = follow(credentials.clone(), peers.clone(), Some(transport), stop.clone());
+    let following = follow(
+        credentials.clone(),
+        peers.clone(),
+        Some(transport),
+        stop.clone(),
+    );
     tokio::spawn(supervisor.permanent("the renewal of peer connections", following));
     let looking = credentials.clone().follow_files(stop.clone());
     tokio::spawn(supervisor.permanent("the watch of the certificate files", looking));
@@ -82,8 +94,12 @@ pub(crate) fn connect_without_state(
     stop: &CancellationToken,
 ) -> Result<PeerClient, TlsError> {
     let credentials = LiveCredentials::new(loaded, first);
-    let peers =
-        PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+    let peers = PeerClient::new(
+        loaded.me.id,
+        &loaded.spec,
+        credentials.peer_tls()?,
+        loaded.node.dial.clone(),
+    );
     tokio::spawn(follow_stored(loaded.node.data.clone(), credentials.membership().clone()).boxed());
     tokio::spawn(follow(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
     tokio::spawn(credentials.follow_files(stop.clone()).boxed());
@@ -102,7 +118,11 @@ async fn follow(
         // Mismatched files are never published, so this is not expected to fail.
         if let Ok(tls) = credentials.peer_tls() {
             if let Some(RenewableTransport { cluster, dial, now }) = &transport {
-                now.store(Arc::new(GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls.clone()))));
+                now.store(Arc::new(GrpcTransport::new(
+                    cluster.clone(),
+                    dial.clone(),
+                    Some(tls.clone()),
+                )));
             }
             peers.renew_certificate(tls);
             record_success();

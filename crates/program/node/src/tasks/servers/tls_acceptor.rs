@@ -45,8 +45,13 @@ where
 {
     let mut credentials = credentials.subscribe();
     let config = server_config(&credentials.borrow_and_update(), port)?;
-    let first =
-        Handshakes { incoming: Box::pin(incoming), under_way: JoinSet::new(), credentials, config, port };
+    let first = Handshakes {
+        incoming: Box::pin(incoming),
+        under_way: JoinSet::new(),
+        credentials,
+        config,
+        port,
+    };
     Ok(unfold(first, |mut this| async move {
         loop {
             tokio::select! {
@@ -70,7 +75,9 @@ fn server_config(credentials: &TlsCredentials, port: Port) -> Result<Arc<ServerC
         Port::Api => b"http/1.1", // for HTTP/JSON
         Port::Peer => RELAY_PROTOCOL,
     };
-    Arc::make_mut(&mut config).alpn_protocols.push(besides_grpc.to_vec());
+    Arc::make_mut(&mut config)
+        .alpn_protocols
+        .push(besides_grpc.to_vec());
     Ok(config)
 }
 

@@ -20,10 +20,16 @@ use twinsite_model::{Command, Event, Format};
 
 /// Starts the tasks.
 pub(in crate::tasks) fn start(shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
-    tasks.vital("the appointment of the certificate issuer", appoint_issuer(Arc::clone(shared)));
+    tasks.vital(
+        "the appointment of the certificate issuer",
+        appoint_issuer(Arc::clone(shared)),
+    );
     if shared.proxy.is_some() {
         tasks.vital("the certificate issuer", issue(Arc::clone(shared)));
-        tasks.vital("the replication of private keys", keys::replicate(Arc::clone(shared)));
+        tasks.vital(
+            "the replication of private keys",
+            keys::replicate(Arc::clone(shared)),
+        );
     }
 }
 
@@ -31,7 +37,11 @@ pub(in crate::tasks) fn start(shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
 pub(crate) fn report(events: &[Event]) {
     for event in events {
         match event {
-            Event::CertificateIssued { hosts, serial, expires } => {
+            Event::CertificateIssued {
+                hosts,
+                serial,
+                expires,
+            } => {
                 tracing::info!(%hosts, serial, %expires, "certificate issued");
             }
             Event::CertificateOrderFailed { hosts, error } => {
@@ -47,18 +57,21 @@ async fn appoint_issuer(shared: Arc<NodeShared>) {
         record_success();
         sleep(CHECK_INTERVAL).await;
         let state = shared.node.raft.state();
-        let is_in_use =
-            state.format >= Format::WEB && state.spec.as_ref().is_some_and(|spec| spec.acme.is_some());
+        let is_in_use = state.format >= Format::WEB
+            && state.spec.as_ref().is_some_and(|spec| spec.acme.is_some());
         if !is_in_use || !shared.node.raft.status().borrow().is_leader {
             continue;
         }
-        let reachable: Vec<_> =
-            serving_nodes(&state).intersection(&shared.node.reachable_nodes()).copied().collect();
+        let reachable: Vec<_> = serving_nodes(&state)
+            .intersection(&shared.node.reachable_nodes())
+            .copied()
+            .collect();
         if let Some(node) =
             choose_issuer(&state.acme, &reachable).filter(|node| Some(*node) != state.acme.issuer)
         {
             let command = Command::Acme(AcmeCommand::AppointIssuer { node });
-            if let Ok(Ok(_)) = timeout(4 * CHECK_INTERVAL, proposer::commit(&shared, command)).await {
+            if let Ok(Ok(_)) = timeout(4 * CHECK_INTERVAL, proposer::commit(&shared, command)).await
+            {
                 tracing::info!(%node, "certificate issuer appointed");
             }
         }
@@ -68,7 +81,10 @@ async fn appoint_issuer(shared: Arc<NodeShared>) {
 /// Returns the issuer's work, if this node is the issuer.
 fn assignment(shared: &NodeShared) -> Option<(AcmeSpec, BTreeSet<HostNames>)> {
     let state = shared.node.raft.state();
-    let spec = state.spec.as_ref().filter(|_| state.acme.issuer == Some(shared.node.me))?;
+    let spec = state
+        .spec
+        .as_ref()
+        .filter(|_| state.acme.issuer == Some(shared.node.me))?;
     Some((spec.acme.clone()?, spec.acme_certificates()))
 }
 
@@ -86,7 +102,8 @@ async fn issue(shared: Arc<NodeShared>) {
             changed.await;
             continue;
         };
-        let issuer = CertificateIssuer::new(Arc::new(NodeLink(Arc::clone(&shared))), acme, certificates);
+        let issuer =
+            CertificateIssuer::new(Arc::new(NodeLink(Arc::clone(&shared))), acme, certificates);
         tokio::select! {
             () = changed => {}
             () = issuer.run() => {}

@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_announce::{AnnounceEndpoint, Announcement, Announcer, InstanceReport, ReconcileResult};
+use twinsite_announce::{
+    AnnounceEndpoint, Announcement, Announcer, InstanceReport, ReconcileResult,
+};
 use twinsite_cluster_tasks::InstanceClient;
 use twinsite_connector::ConnectTarget;
 use twinsite_health::{AnnouncedPage, AnnouncementPoller};
@@ -20,8 +22,10 @@ pub(crate) struct AnnouncedNames(Arc<Mutex<BTreeMap<IpAddr, String>>>);
 
 impl AnnouncedNames {
     fn configure(&self, spec: &ClusterSpec) {
-        let named =
-            spec.sites.iter().filter_map(|site| Some((site.announced_ip?, site.announced_name.clone()?)));
+        let named = spec
+            .sites
+            .iter()
+            .filter_map(|site| Some((site.announced_ip?, site.announced_name.clone()?)));
         *self.0.lock() = named.collect();
     }
 
@@ -34,7 +38,10 @@ impl AnnouncedNames {
     fn address(&self, announced: &str) -> Option<IpAddr> {
         announced.parse().ok().or_else(|| {
             let names = self.0.lock();
-            names.iter().find(|(_, name)| *name == announced).map(|(address, _)| *address)
+            names
+                .iter()
+                .find(|(_, name)| *name == announced)
+                .map(|(address, _)| *address)
         })
     }
 }
@@ -52,27 +59,46 @@ pub(crate) struct AnnouncementHandle {
 impl AnnouncementHandle {
     /// Starts reading back the instances in this node's configuration.
     pub(crate) fn start(loaded: &HostConfig) -> Self {
-        let interval =
-            (loaded.spec.timing().lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
-        let read_back = Arc::new(AnnouncementPoller::start(loaded.node.dial.clone(), interval));
-        let instances: BTreeSet<_> =
-            loaded.node.instances.iter().map(|instance| instance.upstream.clone()).collect();
+        let interval = (loaded.spec.timing().lease / 2)
+            .clamp(Duration::from_millis(100), Duration::from_secs(1));
+        let read_back = Arc::new(AnnouncementPoller::start(
+            loaded.node.dial.clone(),
+            interval,
+        ));
+        let instances: BTreeSet<_> = loaded
+            .node
+            .instances
+            .iter()
+            .map(|instance| instance.upstream.clone())
+            .collect();
         let endpoint = AnnounceEndpoint::new(instances.iter().cloned());
-        Self { endpoint, names: AnnouncedNames::default(), read_back, instances: Arc::new(instances) }
+        Self {
+            endpoint,
+            names: AnnouncedNames::default(),
+            read_back,
+            instances: Arc::new(instances),
+        }
     }
 
     /// Applies a new specification.
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
         self.names.configure(spec);
         self.endpoint.set_forwarded(spec.media.forward);
-        let mine = spec.http_upstreams().filter(|upstream| self.instances.contains(&upstream.name));
-        self.read_back
-            .configure(mine.map(|upstream| (upstream.name.clone(), ConnectTarget::of(upstream))).collect());
+        let mine = spec
+            .http_upstreams()
+            .filter(|upstream| self.instances.contains(&upstream.name));
+        self.read_back.configure(
+            mine.map(|upstream| (upstream.name.clone(), ConnectTarget::of(upstream)))
+                .collect(),
+        );
     }
 
     /// Returns a sink that delivers through these files and through the endpoint.
     pub(crate) fn files(&self, announcer: Announcer) -> AnnouncementFiles {
-        AnnouncementFiles { announcer: Some(announcer), announced: self.clone() }
+        AnnouncementFiles {
+            announcer: Some(announcer),
+            announced: self.clone(),
+        }
     }
 
     /// Returns a view of the addresses that the instances announce.
@@ -99,7 +125,9 @@ impl AnnouncementView {
         let mut all = BTreeMap::new();
         for (upstream, report) in self.reports.borrow().iter() {
             all.extend(
-                report.announces().map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
+                report
+                    .announces()
+                    .map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
             );
         }
         for (upstream, page) in self.read_back.borrow().iter() {

@@ -35,16 +35,30 @@ impl Doubts {
                 proxy.doubt_upstream(name, false);
             }
         }
-        let watched = self.upstreams.iter().map(|name| (name.clone(), proxy.doubt_upstream(name, true)));
-        let watched: Vec<_> = watched.filter(|(_, connections)| !connections.is_empty()).collect();
-        if watched.is_empty() || self.reading.as_ref().is_some_and(|reading| !reading.is_finished()) {
+        let watched = self
+            .upstreams
+            .iter()
+            .map(|name| (name.clone(), proxy.doubt_upstream(name, true)));
+        let watched: Vec<_> = watched
+            .filter(|(_, connections)| !connections.is_empty())
+            .collect();
+        if watched.is_empty()
+            || self
+                .reading
+                .as_ref()
+                .is_some_and(|reading| !reading.is_finished())
+        {
             return;
         }
         let probes = Arc::clone(probes);
         self.reading = Some(tokio::task::spawn_blocking(move || {
             for (name, connections) in watched {
                 // Without the kernel's answer there is no evidence, as for a closed connection.
-                let age = |(local, peer)| twinsite_floating_ip::last_ack_age(local, peer).ok().flatten();
+                let age = |(local, peer)| {
+                    twinsite_floating_ip::last_ack_age(local, peer)
+                        .ok()
+                        .flatten()
+                };
                 for age in connections.into_iter().filter_map(age) {
                     probes.record_acknowledgement(&name, age);
                     if age < FRESH {

@@ -52,34 +52,63 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
 
 /// Returns the dynamic upstreams that this node resolves, each with its `host:port`.
 fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String> {
-    let Some(spec) = state.spec_as_written().filter(|_| state.format >= Format::WEB) else {
+    let Some(spec) = state
+        .spec_as_written()
+        .filter(|_| state.format >= Format::WEB)
+    else {
         return BTreeMap::new();
     };
     let reachable = shared.node.reachable_nodes();
-    let is_mine = |it: &&UpstreamSpec| it.dynamic && resolver(spec, it, &reachable) == Some(shared.node.me);
-    spec.upstreams.iter().filter(is_mine).map(|it| (it.name.clone(), it.address.clone())).collect()
+    let is_mine =
+        |it: &&UpstreamSpec| it.dynamic && resolver(spec, it, &reachable) == Some(shared.node.me);
+    spec.upstreams
+        .iter()
+        .filter(is_mine)
+        .map(|it| (it.name.clone(), it.address.clone()))
+        .collect()
 }
 
 /// Commits the addresses of an upstream, if a lookup has changed them.
-async fn update(shared: &NodeShared, upstream: UpstreamName, found: BTreeSet<IpAddr>, misses: &mut Misses) {
-    let agreed = shared.node.raft.state().resolved.get(&upstream).cloned().unwrap_or_default();
+async fn update(
+    shared: &NodeShared,
+    upstream: UpstreamName,
+    found: BTreeSet<IpAddr>,
+    misses: &mut Misses,
+) {
+    let agreed = shared
+        .node
+        .raft
+        .state()
+        .resolved
+        .get(&upstream)
+        .cloned()
+        .unwrap_or_default();
     let count = found.len();
     let addresses = merge(&agreed, found, misses);
     if addresses != agreed {
         if count > DYNAMIC_ADDRESSES_MAX {
             let state = shared.node.raft.state();
-            let host =
-                state.spec_as_written().and_then(|spec| spec.upstream(&upstream)).map(|it| &*it.address);
+            let host = state
+                .spec_as_written()
+                .and_then(|spec| spec.upstream(&upstream))
+                .map(|it| &*it.address);
             tracing::warn!(%upstream, host, count, "only {DYNAMIC_ADDRESSES_MAX} addresses get traffic; spread them over several names");
         }
-        let command = Command::SetUpstreamAddresses { upstream, addresses };
+        let command = Command::SetUpstreamAddresses {
+            upstream,
+            addresses,
+        };
         // The next lookup repeats a lost command with fresh addresses.
         drop(tokio::time::timeout(LOOKUP_INTERVAL, proposer::commit(shared, command)).await);
     }
 }
 
 /// Returns the reachable serving node with the lowest id at the upstream's site.
-fn resolver(spec: &ClusterSpec, upstream: &UpstreamSpec, reachable: &BTreeSet<NodeId>) -> Option<NodeId> {
+fn resolver(
+    spec: &ClusterSpec,
+    upstream: &UpstreamSpec,
+    reachable: &BTreeSet<NodeId>,
+) -> Option<NodeId> {
     let serving = || spec.nodes.iter().filter(|node| node.kind.serves());
     let is_local = |node: &NodeSpec| node.site == upstream.site;
     let site_has_nodes = serving().any(is_local);
@@ -91,13 +120,30 @@ fn resolver(spec: &ClusterSpec, upstream: &UpstreamSpec, reachable: &BTreeSet<No
 }
 
 /// Returns the arguments and the addresses found. A failed lookup finds none, and the DNS cache logs it.
-async fn look_up(upstream: UpstreamName, address: String) -> (UpstreamName, String, BTreeSet<IpAddr>) {
-    let found = twinsite_connector::look_up(&address).await.into_iter().flatten().map(|address| address.ip());
-    (upstream, address, found.filter(|ip| !ip.is_unspecified() && !ip.is_multicast()).collect())
+async fn look_up(
+    upstream: UpstreamName,
+    address: String,
+) -> (UpstreamName, String, BTreeSet<IpAddr>) {
+    let found = twinsite_connector::look_up(&address)
+        .await
+        .into_iter()
+        .flatten()
+        .map(|address| address.ip());
+    (
+        upstream,
+        address,
+        found
+            .filter(|ip| !ip.is_unspecified() && !ip.is_multicast())
+            .collect(),
+    )
 }
 
 /// Adds new addresses immediately, and removes old ones after repeated misses. A failed lookup changes no address.
-fn merge(agreed: &BTreeSet<IpAddr>, found: BTreeSet<IpAddr>, misses: &mut Misses) -> BTreeSet<IpAddr> {
+fn merge(
+    agreed: &BTreeSet<IpAddr>,
+    found: BTreeSet<IpAddr>,
+    misses: &mut Misses,
+) -> BTreeSet<IpAddr> {
     if found.is_empty() {
         return agreed.clone();
     }
@@ -105,8 +151,13 @@ fn merge(agreed: &BTreeSet<IpAddr>, found: BTreeSet<IpAddr>, misses: &mut Misses
         .difference(&found)
         .map(|lost| (*lost, misses.get(lost).map_or(1, |count| count + 1)))
         .collect();
-    let kept = agreed.iter().filter(|address| misses.get(address).is_none_or(|count| *count < MISSES_MAX));
-    kept.chain(found.difference(agreed)).copied().take(DYNAMIC_ADDRESSES_MAX).collect()
+    let kept = agreed
+        .iter()
+        .filter(|address| misses.get(address).is_none_or(|count| *count < MISSES_MAX));
+    kept.chain(found.difference(agreed))
+        .copied()
+        .take(DYNAMIC_ADDRESSES_MAX)
+        .collect()
 }
 
 #[cfg(test)]
@@ -115,7 +166,12 @@ mod tests {
 
     #[test]
     fn an_address_joins_at_once_and_leaves_after_three_misses() {
-        let set = |hosts: &[u8]| hosts.iter().map(|host| IpAddr::from([10, 0, 0, *host])).collect();
+        let set = |hosts: &[u8]| {
+            hosts
+                .iter()
+                .map(|host| IpAddr::from([10, 0, 0, *host]))
+                .collect()
+        };
         let (mut agreed, mut misses) = (BTreeSet::new(), Misses::new());
         for (found, expected) in [
             (&[1, 2][..], &[1, 2][..]),

@@ -18,13 +18,22 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the fault `Files` up to date. Never returns.
 pub(crate) async fn run(shared: Arc<NodeShared>) {
-    let mut checker = RootChecker { open: open_directory, timeout: CHECK_TIMEOUT, hung: None };
+    let mut checker = RootChecker {
+        open: open_directory,
+        timeout: CHECK_TIMEOUT,
+        hung: None,
+    };
     loop {
         record_success();
         let spec = shared.node.raft.state().spec.clone();
         let routes = spec.iter().flat_map(|spec| &spec.routes);
-        let roots = routes.filter_map(|route| Some(route.files.as_ref()?.root.as_path())).collect();
-        shared.node.faults.set(FaultKind::Files, checker.first_fault(&roots).await);
+        let roots = routes
+            .filter_map(|route| Some(route.files.as_ref()?.root.as_path()))
+            .collect();
+        shared
+            .node
+            .faults
+            .set(FaultKind::Files, checker.first_fault(&roots).await);
         sleep(CHECK_INTERVAL).await;
     }
 }
@@ -69,16 +78,23 @@ impl RootChecker {
 fn error_text(root: &Path, error: &io::Error) -> String {
     let root = root.display();
     match error.kind() {
-        io::ErrorKind::NotFound => format!("files.root {root} is missing; copy the files to this host"),
+        io::ErrorKind::NotFound => {
+            format!("files.root {root} is missing; copy the files to this host")
+        }
         io::ErrorKind::NotADirectory => {
             format!("files.root {root} is no directory; correct the route or the path")
         }
-        kind => format!("files.root {root} is unreadable ({kind}); let the node's user and unit read it"),
+        kind => format!(
+            "files.root {root} is unreadable ({kind}); let the node's user and unit read it"
+        ),
     }
 }
 
 fn hung_text(root: &Path) -> String {
-    format!("files.root {} does not respond; check its disk or mount", root.display())
+    format!(
+        "files.root {} does not respond; check its disk or mount",
+        root.display()
+    )
 }
 
 #[cfg(test)]
@@ -93,11 +109,24 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("app");
         let roots = BTreeSet::from([folder.path(), &root]);
-        let mut checker = RootChecker { open: open_directory, timeout: Duration::from_mins(1), hung: None };
+        let mut checker = RootChecker {
+            open: open_directory,
+            timeout: Duration::from_mins(1),
+            hung: None,
+        };
         let fault = checker.first_fault(&roots).await.unwrap();
-        assert!(fault.contains(&format!("{} is missing", root.display())), "{fault}");
+        assert!(
+            fault.contains(&format!("{} is missing", root.display())),
+            "{fault}"
+        );
         fs::write(&root, "").unwrap();
-        assert!(checker.first_fault(&roots).await.unwrap().contains("is no directory"));
+        assert!(
+            checker
+                .first_fault(&roots)
+                .await
+                .unwrap()
+                .contains("is no directory")
+        );
         fs::remove_file(&root).unwrap();
         fs::create_dir(&root).unwrap();
         assert_eq!(checker.first_fault(&roots).await, None);
@@ -113,7 +142,11 @@ mod tests {
             }
             Ok(())
         };
-        let mut checker = RootChecker { open, timeout: Duration::from_millis(20), hung: None };
+        let mut checker = RootChecker {
+            open,
+            timeout: Duration::from_millis(20),
+            hung: None,
+        };
         let roots = BTreeSet::from([Path::new("/srv/app")]);
         let mut faults = Vec::new();
         for roots in [&roots, &roots, &BTreeSet::new(), &roots] {

@@ -12,8 +12,12 @@ use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{Arrival, Arrivals, record_success};
 use twinsite_controller::MediaView;
 use twinsite_controller::report::REPORT_MEDIA_MAX;
-use twinsite_floating_ip::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
-use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, stale_announcement_age};
+use twinsite_floating_ip::{
+    ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded,
+};
+use twinsite_health::{
+    MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, stale_announcement_age,
+};
 use twinsite_model::spec::{
     AnnounceMode, FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind, SiteSpec, UpstreamSpec,
 };
@@ -51,21 +55,39 @@ impl MediaForwarder {
     /// Creates the handle without any rules. A node that never holds an address only probes.
     pub(crate) fn new(me: &NodeSpec, probes: MediaProbes) -> Self {
         let site = me.kind.may_own().then(|| me.site.clone());
-        let wanted = DesiredMediaRules { may_be_there: site.is_some(), ..DesiredMediaRules::default() };
-        Self { site, wanted: Arc::new(Mutex::new(wanted)), again: Arc::default(), probes: Arc::new(probes) }
+        let wanted = DesiredMediaRules {
+            may_be_there: site.is_some(),
+            ..DesiredMediaRules::default()
+        };
+        Self {
+            site,
+            wanted: Arc::new(Mutex::new(wanted)),
+            again: Arc::default(),
+            probes: Arc::new(probes),
+        }
     }
 
     /// Applies a new specification.
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
-        let on_network = || spec.first_entrances().filter(|ip| ip.provider != ProviderKind::Loopback);
+        let on_network = || {
+            spec.first_entrances()
+                .filter(|ip| ip.provider != ProviderKind::Loopback)
+        };
         let may_hold = |ip: &&FloatingIpSpec| {
-            self.site.as_ref().is_some_and(|site| spec.owner_sites(ip).contains(&site))
+            self.site
+                .as_ref()
+                .is_some_and(|site| spec.owner_sites(ip).contains(&site))
         };
         let rules = on_network().filter(may_hold).map(|ip| {
             let routes = spec.media_routes(ip.address);
-            ForwardedAddress { address: ip.address, routes }
+            ForwardedAddress {
+                address: ip.address,
+                routes,
+            }
         });
-        let rules = rules.filter(|forwarded| !forwarded.routes.is_empty()).collect();
+        let rules = rules
+            .filter(|forwarded| !forwarded.routes.is_empty())
+            .collect();
         self.wanted.lock().rules = rules;
         self.again.notify_one();
     }
@@ -78,18 +100,34 @@ impl MediaForwarder {
             return self.probes.configure(Vec::new());
         }
         let (plan, mut targets) = (MediaPlan::of(spec).unwrap_or_default(), Vec::new());
-        for ip in spec.first_entrances().filter(|ip| ip.provider != ProviderKind::Loopback) {
-            let owner = state.owner(&ip.name).and_then(|owner| spec.node(owner.node));
-            let host =
-                owner.filter(|node| spec.site(&node.site).is_some_and(floats)).map(|node| node.peer.ip());
+        for ip in spec
+            .first_entrances()
+            .filter(|ip| ip.provider != ProviderKind::Loopback)
+        {
+            let owner = state
+                .owner(&ip.name)
+                .and_then(|owner| spec.node(owner.node));
+            let host = owner
+                .filter(|node| spec.site(&node.site).is_some_and(floats))
+                .map(|node| node.peer.ip());
             // Without forwarding, media reaches only the instances on the owner's host.
             let receives = |upstream: &&UpstreamSpec| {
                 spec.media.forward || host.is_some() && address_of(upstream) == host
             };
-            targets.extend(spec.upstreams.iter().filter(receives).filter_map(|upstream| {
-                let address = SocketAddr::new(ip.address, plan.ports(&upstream.name)?.probe());
-                Some(MediaTarget { ip: ip.name.clone(), upstream: upstream.name.clone(), address })
-            }));
+            targets.extend(
+                spec.upstreams
+                    .iter()
+                    .filter(receives)
+                    .filter_map(|upstream| {
+                        let address =
+                            SocketAddr::new(ip.address, plan.ports(&upstream.name)?.probe());
+                        Some(MediaTarget {
+                            ip: ip.name.clone(),
+                            upstream: upstream.name.clone(),
+                            address,
+                        })
+                    }),
+            );
         }
         self.probes.configure(targets);
     }
@@ -142,10 +180,16 @@ impl DesiredMediaRules {
             Ok(changed) => {
                 self.may_be_there = !self.rules.is_empty();
                 if changed {
-                    tracing::info!(addresses = self.rules.len(), "media forwarding rules updated");
+                    tracing::info!(
+                        addresses = self.rules.len(),
+                        "media forwarding rules updated"
+                    );
                     metrics::counter!("twinsite_media_rules_written_total").increment(1);
                 }
-                let setting = self.rules.iter().find_map(|rules| packets_are_not_forwarded(rules.address));
+                let setting = self
+                    .rules
+                    .iter()
+                    .find_map(|rules| packets_are_not_forwarded(rules.address));
                 setting.map(|key| format!("packet forwarding is disabled; set {key} = 1"))
             }
             // Without permission to create rules, there are none to remove.
@@ -155,12 +199,17 @@ impl DesiredMediaRules {
             }
             Err(error) => Some(error.to_string()),
         };
-        metrics::gauge!("twinsite_media_forwarding").set(if failure.is_none() && !self.rules.is_empty() {
-            1.0
-        } else {
-            0.0
-        });
-        if let Some(failure) = failure.as_ref().filter(|failure| self.failure.as_ref() != Some(failure)) {
+        metrics::gauge!("twinsite_media_forwarding").set(
+            if failure.is_none() && !self.rules.is_empty() {
+                1.0
+            } else {
+                0.0
+            },
+        );
+        if let Some(failure) = failure
+            .as_ref()
+            .filter(|failure| self.failure.as_ref() != Some(failure))
+        {
             tracing::error!("{failure}");
         }
         self.failure = failure;
@@ -227,20 +276,32 @@ impl RoomReconnector {
     /// Tracks the routed addresses whose new route has not been observed yet.
     fn follow_moves(&mut self, state: &State, arrivals: &Arrivals) {
         let is_moving = |ip: &&FloatingIpSpec| {
-            let operation = state.floating_ips.get(&ip.name).and_then(|entry| entry.operation.as_ref());
+            let operation = state
+                .floating_ips
+                .get(&ip.name)
+                .and_then(|entry| entry.operation.as_ref());
             let is_unassigned = operation.is_some_and(|operation| operation.token.is_none());
             ip.provider.is_routed() && (is_unassigned || arrivals.of(&ip.name) == Arrival::Pending)
         };
         let mut ended = std::mem::take(&mut self.moving);
-        for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips).filter(is_moving) {
-            self.moving.insert(ip.address, ended.remove(&ip.address).unwrap_or_default());
+        for ip in state
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.floating_ips)
+            .filter(is_moving)
+        {
+            self.moving
+                .insert(ip.address, ended.remove(&ip.address).unwrap_or_default());
         }
         ended.values().for_each(CancellationToken::cancel);
     }
 
     /// Records an instance's announced address. Returns the previous address if it differs.
     fn record(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
-        let before = self.announced.insert(upstream.clone(), address).filter(|before| *before != address);
+        let before = self
+            .announced
+            .insert(upstream.clone(), address)
+            .filter(|before| *before != address);
         if let Some(before) = before {
             announced_gauge(upstream, before).set(0.0);
         }
@@ -251,19 +312,34 @@ impl RoomReconnector {
     /// Whether the instance's participants must reconnect. They need not if they use the site's own address
     /// or a forwarding one, which keep working.
     fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
-        let Some(before) = self.record(upstream, address) else { return false };
+        let Some(before) = self.record(upstream, address) else {
+            return false;
+        };
         let spec = state.spec.as_ref();
         let site = spec.and_then(|spec| spec.site(&spec.upstream(upstream)?.site));
-        let forwards =
-            spec.is_some_and(|it| it.media.forward && it.floating_ips.iter().any(|ip| ip.address == before));
+        let forwards = spec.is_some_and(|it| {
+            it.media.forward && it.floating_ips.iter().any(|ip| ip.address == before)
+        });
         !forwards && site.is_some_and(|site| site.announced_ip != Some(before))
     }
 
     /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network error and reconnect.
-    fn announced(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr, proxy: Option<&Proxy>) {
-        let move_ended = self.announced.get(upstream).and_then(|before| self.moving.get(before)).cloned();
+    fn announced(
+        &mut self,
+        state: &State,
+        upstream: &UpstreamName,
+        address: IpAddr,
+        proxy: Option<&Proxy>,
+    ) {
+        let move_ended = self
+            .announced
+            .get(upstream)
+            .and_then(|before| self.moving.get(before))
+            .cloned();
         let is_stale = self.is_stale(state, upstream, address);
-        let Some(proxy) = proxy.filter(|_| is_stale) else { return };
+        let Some(proxy) = proxy.filter(|_| is_stale) else {
+            return;
+        };
         let mut rooms = proxy.rooms_at(upstream);
         if rooms.is_empty() {
             return;
@@ -308,8 +384,14 @@ mod tests {
         let spec = include_str!("../../../../../../deploy/example/cluster.toml");
         let spec = twinsite_model::spec::from_toml(spec).unwrap();
         let upstream = spec.upstreams[0].name.clone();
-        let (own, floating) = (spec.sites[0].announced_ip.unwrap(), spec.floating_ips[0].address);
-        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let (own, floating) = (
+            spec.sites[0].announced_ip.unwrap(),
+            spec.floating_ips[0].address,
+        );
+        let state = State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        };
         let mut rejoining = RoomReconnector::default();
         let mut after = |address: IpAddr| rejoining.is_stale(&state, &upstream, address);
         assert!(!after(own), "the first that is known");
@@ -328,12 +410,21 @@ mod tests {
             ((ip.clone(), name("a")), MediaAnswer::Reached),
             ((ip.clone(), name("b")), MediaAnswer::Unattended),
             ((ip.clone(), name("c")), MediaAnswer::Silent),
-            ((ip.clone(), name("d")), MediaAnswer::Misled { by: "a".to_owned() }),
+            (
+                (ip.clone(), name("d")),
+                MediaAnswer::Misled { by: "a".to_owned() },
+            ),
         ];
         let answers = Arc::new(BTreeMap::from(answers));
         let view = view(&answers, &ip).unwrap();
         assert_eq!(view.reached, 1);
-        assert_eq!(view.lost.keys().map(ToString::to_string).collect::<Vec<_>>(), ["c", "d"]);
+        assert_eq!(
+            view.lost
+                .keys()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
+            ["c", "d"]
+        );
         assert_eq!(super::view(&answers, &other), None);
     }
 }

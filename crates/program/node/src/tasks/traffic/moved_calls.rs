@@ -19,17 +19,36 @@ struct Location {
 
 impl MovedCalls {
     /// Reconnects the stranded participants of each address that has moved since the last pass.
-    pub(crate) fn follow(&mut self, state: &State, arrivals: &Arrivals, host: &HostRelay, me: NodeId) {
-        for ip in state.spec.iter().filter(|spec| spec.media.forward).flat_map(|spec| &spec.floating_ips) {
-            let Some(node) = state.owner(&ip.name).map(|owner| owner.node) else { continue };
-            let known = self.0.entry(ip.name.clone()).or_insert(Location { node, leaving_since: None });
+    pub(crate) fn follow(
+        &mut self,
+        state: &State,
+        arrivals: &Arrivals,
+        host: &HostRelay,
+        me: NodeId,
+    ) {
+        for ip in state
+            .spec
+            .iter()
+            .filter(|spec| spec.media.forward)
+            .flat_map(|spec| &spec.floating_ips)
+        {
+            let Some(node) = state.owner(&ip.name).map(|owner| owner.node) else {
+                continue;
+            };
+            let known = self.0.entry(ip.name.clone()).or_insert(Location {
+                node,
+                leaving_since: None,
+            });
             if known.node == node {
                 known.leaving_since = None;
                 continue;
             }
             let since = *known.leaving_since.get_or_insert_with(Instant::now);
             if arrivals.of(&ip.name) != Arrival::Pending {
-                *known = Location { node, leaving_since: None };
+                *known = Location {
+                    node,
+                    leaving_since: None,
+                };
                 // The calls that began at the new owner have always used it.
                 host.reconnect_stranded(ip.address, |tunnel| node != me || tunnel.opened < since);
             }

@@ -59,16 +59,21 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
 fn review(proxy: &Proxy, before: &HealthStatuses, opinions: &HealthStatuses) {
     proxy.review_upstreams(changed_keys(before, opinions), |upstream| {
         // A long interval between successful probes does not count as silence.
-        let opinion = opinions.get(upstream).filter(|opinion| opinion.responded_at < opinion.probed_at)?;
-        Some(Reachability { gone: opinion.gone, silence: opinion.responded_at.elapsed() })
+        let opinion = opinions
+            .get(upstream)
+            .filter(|opinion| opinion.responded_at < opinion.probed_at)?;
+        Some(Reachability {
+            gone: opinion.gone,
+            silence: opinion.responded_at.elapsed(),
+        })
     });
 }
 
 /// Moves every misplaced tunnel to its room's upstream.
 fn move_misplaced_tunnels(proxy: &Proxy, sessions: &Sessions) {
-    for (room, place) in
-        misplaced_rooms(proxy.live_rooms(), |room| sessions.answer(room).map(|pin| pin.upstream))
-    {
+    for (room, place) in misplaced_rooms(proxy.live_rooms(), |room| {
+        sessions.answer(room).map(|pin| pin.upstream)
+    }) {
         proxy.room_moved(room, &place);
     }
 }
@@ -79,7 +84,9 @@ fn misplaced_rooms(
     tunnels: Vec<(RoomKey, UpstreamName)>,
     place: impl Fn(RoomKey) -> Option<UpstreamName>,
 ) -> BTreeMap<RoomKey, UpstreamName> {
-    let stray = |(room, at): (RoomKey, UpstreamName)| Some((room, place(room).filter(|place| *place != at)?));
+    let stray = |(room, at): (RoomKey, UpstreamName)| {
+        Some((room, place(room).filter(|place| *place != at)?))
+    };
     tunnels.into_iter().filter_map(stray).collect()
 }
 
@@ -89,7 +96,10 @@ fn report_live_rooms(proxy: &Proxy, sessions: &Sessions) {
     for (room, _) in &rooms {
         *counts.entry(*room).or_default() += 1;
     }
-    sessions.put_connections(NodeConnections { rooms: counts, upstreams: proxy.connections() });
+    sessions.put_connections(NodeConnections {
+        rooms: counts,
+        upstreams: proxy.connections(),
+    });
     sessions.observe_live(rooms);
 }
 
@@ -113,6 +123,9 @@ mod tests {
             room if room == strayed_one => Some(name("two")),
             _ => None,
         };
-        assert_eq!(misplaced_rooms(tunnels, place), BTreeMap::from([(strayed_one, name("two"))]));
+        assert_eq!(
+            misplaced_rooms(tunnels, place),
+            BTreeMap::from([(strayed_one, name("two"))])
+        );
     }
 }

@@ -16,8 +16,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{
-    LocalRedisStatus, PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation, RedisPosition,
-    RedisRoleChange,
+    LocalRedisStatus, PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation,
+    RedisPosition, RedisRoleChange,
 };
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
@@ -67,7 +67,9 @@ impl HostRedisStatus {
     /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
     pub(crate) fn endpoint(&self) -> Option<RedisEndpointStats> {
         let known = *self.endpoint.lock();
-        known.filter(|(at, _)| at.elapsed() < 5 * REPORT_INTERVAL).map(|(_, counts)| counts)
+        known
+            .filter(|(at, _)| at.elapsed() < 5 * REPORT_INTERVAL)
+            .map(|(_, counts)| counts)
     }
 }
 
@@ -75,8 +77,14 @@ impl HostRedisStatus {
 pub fn credentials(node: &NodeConfig) -> RedisCredentials {
     let own = &node.sessions;
     RedisCredentials {
-        username: SecretSource::file_or_environment(own.username_file.as_deref(), "TWINSITE_REDIS_USERNAME"),
-        password: SecretSource::file_or_environment(own.password_file.as_deref(), PASSWORD_VARIABLE),
+        username: SecretSource::file_or_environment(
+            own.username_file.as_deref(),
+            "TWINSITE_REDIS_USERNAME",
+        ),
+        password: SecretSource::file_or_environment(
+            own.password_file.as_deref(),
+            PASSWORD_VARIABLE,
+        ),
     }
 }
 
@@ -86,7 +94,12 @@ pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
     (server.credentials, server.dial) = (credentials(node), node.dial.clone());
     let is_configured =
         node.sessions.password_file.is_some() || std::env::var_os(PASSWORD_VARIABLE).is_some();
-    if let Some(file) = node.sessions.default_password_file.clone().filter(|_| !is_configured) {
+    if let Some(file) = node
+        .sessions
+        .default_password_file
+        .clone()
+        .filter(|_| !is_configured)
+    {
         server.credentials.password = SecretSource::File(file);
     }
     Some(server)
@@ -118,7 +131,12 @@ pub(crate) struct LocalRedisDriver {
 
 impl LocalRedisDriver {
     pub(crate) fn new(config: NodeConfig, here: HostRedisStatus) -> Self {
-        Self { config, here, admin: Mutex::default(), probes: Mutex::default() }
+        Self {
+            config,
+            here,
+            admin: Mutex::default(),
+            probes: Mutex::default(),
+        }
     }
 
     fn probe_client(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
@@ -128,7 +146,8 @@ impl LocalRedisDriver {
             Arc::clone(client)
         } else {
             Arc::new(
-                RedisAdmin::new(managed(&self.config, at)?, at).with_response_timeout(PROBE_RESPONSE_TIMEOUT),
+                RedisAdmin::new(managed(&self.config, at)?, at)
+                    .with_response_timeout(PROBE_RESPONSE_TIMEOUT),
             )
         };
         known.insert(at, (Instant::now(), Arc::clone(&client)));
@@ -150,9 +169,10 @@ impl LocalRedisDriver {
 impl RedisControl for LocalRedisDriver {
     async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
         let seen = self.admin(at)?.examine().await;
-        let error = seen
-            .as_ref()
-            .map_or_else(|why| Some(*why), |seen| seen.partial.then_some(StoreDownReason::Loading));
+        let error = seen.as_ref().map_or_else(
+            |why| Some(*why),
+            |seen| seen.partial.then_some(StoreDownReason::Loading),
+        );
         let before = std::mem::replace(&mut *self.here.error.lock(), error);
         if let Some(why) = error.filter(|_| error != before) {
             tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
@@ -163,10 +183,24 @@ impl RedisControl for LocalRedisDriver {
     }
 
     async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
-        match self.probe_client(at).ok_or(RedisAccessFailure::Connection)?.inspect().await {
-            Ok(RedisServerInfo { incarnation, leads, history, offset, .. }) => {
-                Ok(RedisPosition { incarnation: RedisIncarnation(incarnation), leads, history, offset })
-            }
+        match self
+            .probe_client(at)
+            .ok_or(RedisAccessFailure::Connection)?
+            .inspect()
+            .await
+        {
+            Ok(RedisServerInfo {
+                incarnation,
+                leads,
+                history,
+                offset,
+                ..
+            }) => Ok(RedisPosition {
+                incarnation: RedisIncarnation(incarnation),
+                leads,
+                history,
+                offset,
+            }),
             Err(StoreDownReason::Authentication) => Err(RedisAccessFailure::Login),
             Err(_) => Err(RedisAccessFailure::Connection),
         }
@@ -188,7 +222,11 @@ impl RedisControl for LocalRedisDriver {
             RedisRoleChange::Follow(other) => admin.follow(other).await,
             RedisRoleChange::HandOver(other) => admin.hand_over(other).await.inspect(|()| {
                 if let Some(replica) = managed(&self.config, other) {
-                    tokio::spawn(RedisAdmin::new(replica, other).request_acknowledgement().boxed());
+                    tokio::spawn(
+                        RedisAdmin::new(replica, other)
+                            .request_acknowledgement()
+                            .boxed(),
+                    );
                 }
             }),
         };
@@ -202,9 +240,13 @@ fn observation(seen: &RedisServerInfo) -> RedisObservation {
     let server = RedisServerView {
         incarnation: RedisIncarnation(seen.incarnation),
         part: if seen.leads {
-            RedisRole::Primary { replicas: seen.replicas }
+            RedisRole::Primary {
+                replicas: seen.replicas,
+            }
         } else {
-            RedisRole::Replica { linked: seen.linked }
+            RedisRole::Replica {
+                linked: seen.linked,
+            }
         },
         offset: seen.offset,
         keys: seen.keys,
@@ -252,7 +294,9 @@ pub(crate) async fn serve_endpoint(
         tokio::spawn(
             async move {
                 tracing::info!("Redis endpoint connected");
-                let end = stop.run_until_cancelled(serve_connection(stream, permits, &here)).await;
+                let end = stop
+                    .run_until_cancelled(serve_connection(stream, permits, &here))
+                    .await;
                 tracing::info!(?end, "Redis endpoint is gone");
             }
             .boxed(),
@@ -282,7 +326,12 @@ async fn serve_connection(
         let mut read = BufReader::new(read);
         loop {
             let mut line = Vec::new();
-            if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
+            if (&mut read)
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)
+                .await?
+                == 0
+            {
                 return Ok(());
             }
             let message: RedisEndpointMessage = serde_json::from_slice(&line)?;

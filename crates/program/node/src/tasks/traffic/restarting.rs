@@ -78,9 +78,20 @@ impl InstanceRestarter {
             let mut started = instance.announced_file.clone().into_os_string();
             started.push(".started");
             let (upstream, command) = (instance.upstream.clone(), instance.restart.clone()?);
-            Some(RestartableInstance { upstream, command, started: started.into() })
+            Some(RestartableInstance {
+                upstream,
+                command,
+                started: started.into(),
+            })
         });
-        Self { me, raft, sessions, endpoint, connector: Connector::new(dial), instances: instances.collect() }
+        Self {
+            me,
+            raft,
+            sessions,
+            endpoint,
+            connector: Connector::new(dial),
+            instances: instances.collect(),
+        }
     }
 
     /// Restarts instances as they become due, until cancelled.
@@ -92,7 +103,9 @@ impl InstanceRestarter {
         let mut turn: Option<(UpstreamName, Instant)> = None;
         let mut passed_over = BTreeSet::new();
         while stop.run_until_cancelled(looks.tick()).await.is_some() {
-            let Some(wrong) = stop.run_until_cancelled(self.outdated_instances()).await else { return };
+            let Some(wrong) = stop.run_until_cancelled(self.outdated_instances()).await else {
+                return;
+            };
             record_success();
             let next = self.next(&self.raft.state(), &wrong, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
@@ -102,26 +115,44 @@ impl InstanceRestarter {
                 }
                 continue;
             }
-            let Some((upstream, since)) = &turn else { continue };
-            let mine = self.instances.iter().find(|instance| instance.upstream == *upstream);
+            let Some((upstream, since)) = &turn else {
+                continue;
+            };
+            let mine = self
+                .instances
+                .iter()
+                .find(|instance| instance.upstream == *upstream);
             let Some(instance) = mine else {
                 if since.elapsed() > TURN_MAX {
                     passed_over.insert(upstream.clone());
                 }
                 continue;
             };
-            let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else { continue };
+            let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else {
+                continue;
+            };
             tracing::warn!(%upstream, address, "restarting meeting instance to change its announced address");
-            let listening =
-                async { timeout(RESTART_TIMEOUT, self.wait_until_listening(upstream)).await.is_ok() };
-            let Some(done) = stop.run_until_cancelled(instance.restart(address, listening)).await else {
+            let listening = async {
+                timeout(RESTART_TIMEOUT, self.wait_until_listening(upstream))
+                    .await
+                    .is_ok()
+            };
+            let Some(done) = stop
+                .run_until_cancelled(instance.restart(address, listening))
+                .await
+            else {
                 return;
             };
             let outcome = if done.is_ok() { "done" } else { "failed" };
-            metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome).increment(1);
+            metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome)
+                .increment(1);
             if let Err(error) = done {
                 tracing::error!(%upstream, %error, "meeting instance restart failed");
-                if stop.run_until_cancelled(sleep(AFTER_FAILURE)).await.is_none() {
+                if stop
+                    .run_until_cancelled(sleep(AFTER_FAILURE))
+                    .await
+                    .is_none()
+                {
                     return;
                 }
             }
@@ -134,9 +165,12 @@ impl InstanceRestarter {
     async fn outdated_instances(&self) -> BTreeMap<UpstreamName, String> {
         let mut wrong = BTreeMap::new();
         for instance in &self.instances {
-            let Some(wanted) = self.endpoint.published(&instance.upstream) else { continue };
+            let Some(wanted) = self.endpoint.published(&instance.upstream) else {
+                continue;
+            };
             let started = instance.start_address(&wanted).await;
-            self.endpoint.record_report(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
+            self.endpoint
+                .record_report(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
             if started != wanted {
                 wrong.insert(instance.upstream.clone(), wanted);
             }
@@ -150,25 +184,44 @@ impl InstanceRestarter {
         mine: &BTreeMap<UpstreamName, String>,
         passed_over: &BTreeSet<UpstreamName>,
     ) -> Option<UpstreamName> {
-        let spec = state.spec.as_ref().filter(|spec| !spec.policy.observe_only)?;
+        let spec = state
+            .spec
+            .as_ref()
+            .filter(|spec| !spec.policy.observe_only)?;
         let site = &spec.node(self.me)?.site;
         let expected = state.expected_announcement(site);
         let now = TokioRuntime::wall_now().max(state.wall);
         let connections = self.sessions.connections();
-        let is_ours = |upstream: &UpstreamName| self.instances.iter().any(|ours| ours.upstream == *upstream);
-        let instances = spec.http_upstreams().filter(|upstream| upstream.site == *site).map(|upstream| {
-            let name = &upstream.name;
-            let announced = state.announced.get(name).map(|record| record.address);
-            let is_wrong = if is_ours(name) {
-                mine.contains_key(name)
-            } else {
-                announced.is_some() && announced != expected && !passed_over.contains(name)
-            };
-            let down = state.verdicts.get(name).filter(|record| record.health == Verdict::Unhealthy);
-            let down_for = down.map(|record| Duration::from_millis(now.0.saturating_sub(record.since.0)));
-            let people = connections.values().filter_map(|counts| counts.upstreams.get(name)).sum();
-            Instance { upstream: name.clone(), is_wrong, down_for, people }
-        });
+        let is_ours =
+            |upstream: &UpstreamName| self.instances.iter().any(|ours| ours.upstream == *upstream);
+        let instances = spec
+            .http_upstreams()
+            .filter(|upstream| upstream.site == *site)
+            .map(|upstream| {
+                let name = &upstream.name;
+                let announced = state.announced.get(name).map(|record| record.address);
+                let is_wrong = if is_ours(name) {
+                    mine.contains_key(name)
+                } else {
+                    announced.is_some() && announced != expected && !passed_over.contains(name)
+                };
+                let down = state
+                    .verdicts
+                    .get(name)
+                    .filter(|record| record.health == Verdict::Unhealthy);
+                let down_for =
+                    down.map(|record| Duration::from_millis(now.0.saturating_sub(record.since.0)));
+                let people = connections
+                    .values()
+                    .filter_map(|counts| counts.upstreams.get(name))
+                    .sum();
+                Instance {
+                    upstream: name.clone(),
+                    is_wrong,
+                    down_for,
+                    people,
+                }
+            });
         next_to_restart(&instances.collect::<Vec<_>>()).cloned()
     }
 
@@ -177,9 +230,17 @@ impl InstanceRestarter {
         loop {
             sleep(LOOK_EVERY / 2).await;
             let state = self.raft.state();
-            let Some(upstream) = state.spec.as_ref().and_then(|spec| spec.upstream(upstream)) else { return };
+            let Some(upstream) = state.spec.as_ref().and_then(|spec| spec.upstream(upstream))
+            else {
+                return;
+            };
             let target = ConnectTarget::cleartext(&*upstream.address);
-            if self.connector.connect(&target, Purpose::Requests, CONNECT_TIMEOUT).await.is_ok() {
+            if self
+                .connector
+                .connect(&target, Purpose::Requests, CONNECT_TIMEOUT)
+                .await
+                .is_ok()
+            {
                 return;
             }
         }
@@ -192,7 +253,8 @@ impl RestartableInstance {
     async fn start_address(&self, current: &str) -> String {
         let path = self.started.clone();
         let text =
-            spawn_blocking(move || twinsite_diagnostics::read_text(&path, STARTED_BYTES_MAX).ok()).await;
+            spawn_blocking(move || twinsite_diagnostics::read_text(&path, STARTED_BYTES_MAX).ok())
+                .await;
         let text = text.ok().flatten().unwrap_or_default();
         if !text.trim().is_empty() {
             return text.trim().to_owned();
@@ -218,7 +280,11 @@ impl RestartableInstance {
         command::run(&self.command, &[], RESTART_TIMEOUT).await?;
         // A slow instance has the new address too. Another restart would only delay it.
         self.record_start_address(address).await?;
-        if listens.await { Ok(()) } else { Err(InstanceRestartError::Silent) }
+        if listens.await {
+            Ok(())
+        } else {
+            Err(InstanceRestartError::Silent)
+        }
     }
 }
 
@@ -227,8 +293,10 @@ mod tests {
     use super::*;
 
     fn instance(folder: &tempfile::TempDir, script: &str) -> RestartableInstance {
-        let command =
-            CommandLine { program: "sh".to_owned(), arguments: vec!["-c".to_owned(), script.to_owned()] };
+        let command = CommandLine {
+            program: "sh".to_owned(),
+            arguments: vec!["-c".to_owned(), script.to_owned()],
+        };
         RestartableInstance {
             upstream: "meet-1".parse().unwrap(),
             command,
@@ -239,10 +307,19 @@ mod tests {
     #[tokio::test]
     async fn a_command_may_write_more_than_a_pipe_holds() {
         let folder = tempfile::tempdir().unwrap();
-        let instance = instance(&folder, "echo no such unit >&2; head -c 1000000 /dev/zero >&2; exit 5");
+        let instance = instance(
+            &folder,
+            "echo no such unit >&2; head -c 1000000 /dev/zero >&2; exit 5",
+        );
         assert_eq!(instance.start_address("192.0.2.1").await, "192.0.2.1");
-        let error = instance.restart("192.0.2.2", async { true }).await.unwrap_err();
-        assert_eq!(error.to_string(), "`sh` ended with exit status: 5: no such unit");
+        let error = instance
+            .restart("192.0.2.2", async { true })
+            .await
+            .unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "`sh` ended with exit status: 5: no such unit"
+        );
         assert_eq!(instance.start_address("192.0.2.2").await, "192.0.2.1");
     }
 
@@ -252,7 +329,10 @@ mod tests {
         let instance = instance(&folder, "true");
         assert_eq!(instance.start_address("192.0.2.1").await, "192.0.2.1");
         let result = instance.restart("192.0.2.2", async { false }).await;
-        assert!(matches!(result, Err(InstanceRestartError::Silent)), "{result:?}");
+        assert!(
+            matches!(result, Err(InstanceRestartError::Silent)),
+            "{result:?}"
+        );
         assert_eq!(instance.start_address("192.0.2.2").await, "192.0.2.2");
     }
 }

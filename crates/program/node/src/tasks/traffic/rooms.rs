@@ -14,12 +14,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::spec::SessionStoreKind;
-use twinsite_model::{ApplyResult, Command, NodeId, NodeName, Proposal, RoomKey, State, UpstreamName};
+use twinsite_model::{
+    ApplyResult, Command, NodeId, NodeName, Proposal, RoomKey, State, UpstreamName,
+};
 use twinsite_node_config::config::HostConfig;
 use twinsite_proxy::{RoomDirectory, RoomPlacementError};
 use twinsite_rooms::{
-    BoxFuture, EmbeddedStore, Gossip, PeerGossip, PeersAnswer, PinProposalError, PinStore, PlacementError,
-    Proposer, RedisConfig, RedisStore, RoomPin, Sessions,
+    BoxFuture, EmbeddedStore, Gossip, PeerGossip, PeersAnswer, PinProposalError, PinStore,
+    PlacementError, Proposer, RedisConfig, RedisStore, RoomPin, Sessions,
 };
 
 /// Maximum messages in flight to one peer, enough for all pins of a full cache. Excess messages are dropped;
@@ -46,8 +48,15 @@ pub(crate) fn store(
     }
     let own = &loaded.node.sessions;
     let url = spec.sessions.url.as_deref().unwrap_or_default();
-    let mut config = RedisConfig::new(spec.cluster.clone(), loaded.me.id, url, own.ca_file.as_deref())
-        .map_err(|error| NodeError::Usage(format!("{}: {error}", loaded.node.cluster_file.display())))?;
+    let mut config = RedisConfig::new(
+        spec.cluster.clone(),
+        loaded.me.id,
+        url,
+        own.ca_file.as_deref(),
+    )
+    .map_err(|error| {
+        NodeError::Usage(format!("{}: {error}", loaded.node.cluster_file.display()))
+    })?;
     config.server.dial = loaded.node.dial.clone();
     config.audit = spec.sessions.audit;
     config.server.credentials = super::redis::credentials(&loaded.node);
@@ -65,7 +74,12 @@ struct LogProposer {
 impl Proposer for LogProposer {
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>> {
         Box::pin(async move {
-            let leader = self.raft.status().borrow().leader.ok_or(PinProposalError::NoLeader)?;
+            let leader = self
+                .raft
+                .status()
+                .borrow()
+                .leader
+                .ok_or(PinProposalError::NoLeader)?;
             let proposal = Proposal {
                 at: TokioRuntime::wall_now(),
                 by: format!("node {}", self.name),
@@ -75,9 +89,16 @@ impl Proposer for LogProposer {
                 command,
             };
             if leader == self.me {
-                return self.raft.propose(&proposal).await.map_err(|_| PinProposalError::NoLeader);
+                return self
+                    .raft
+                    .propose(&proposal)
+                    .await
+                    .map_err(|_| PinProposalError::NoLeader);
             }
-            let result = self.peers.propose_session(leader, &proposal, SPREAD_TIMEOUT).await;
+            let result = self
+                .peers
+                .propose_session(leader, &proposal, SPREAD_TIMEOUT)
+                .await;
             result.map_err(|_| PinProposalError::NoLeader)
         })
     }
@@ -97,7 +118,10 @@ pub(crate) struct GrpcPeerGossip {
 impl GrpcPeerGossip {
     /// Creates the gossip on top of this peer client.
     pub(crate) fn new(peers: PeerClient) -> Self {
-        Self { peers, room_for: Mutex::default() }
+        Self {
+            peers,
+            room_for: Mutex::default(),
+        }
     }
 }
 
@@ -108,7 +132,9 @@ fn acquire_slots(
 ) -> Vec<(NodeId, OwnedSemaphorePermit)> {
     room_for.retain(|node, _| nodes.contains(node));
     let mut place = |node: NodeId| {
-        let room = room_for.entry(node).or_insert_with(|| Arc::new(Semaphore::new(SPREADING_MAX)));
+        let room = room_for
+            .entry(node)
+            .or_insert_with(|| Arc::new(Semaphore::new(SPREADING_MAX)));
         Some((node, Arc::clone(room).try_acquire_owned().ok()?))
     };
     nodes.iter().filter_map(|node| place(*node)).collect()
@@ -118,10 +144,15 @@ fn acquire_slots(
 async fn gather_answers<E>(
     mut answers: FuturesUnordered<impl Future<Output = Result<Option<RoomPin>, E>>>,
 ) -> PeersAnswer {
-    let mut all = PeersAnswer { pin: None, complete: true };
+    let mut all = PeersAnswer {
+        pin: None,
+        complete: true,
+    };
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok(Some(pin)) if all.pin.as_ref().is_none_or(|best| pin.outranks(best)) => all.pin = Some(pin),
+            Ok(Some(pin)) if all.pin.as_ref().is_none_or(|best| pin.outranks(best)) => {
+                all.pin = Some(pin)
+            }
             Ok(_) => {}
             Err(_) => all.complete = false,
         }
@@ -147,8 +178,11 @@ impl PeerGossip for GrpcPeerGossip {
 
     fn ask_peers(&self, room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
         Box::pin(async move {
-            let queries =
-                self.peers.others().into_iter().map(|node| self.peers.query_pin(node, room, timeout));
+            let queries = self
+                .peers
+                .others()
+                .into_iter()
+                .map(|node| self.peers.query_pin(node, room, timeout));
             gather_answers(queries.collect()).await
         })
     }
@@ -176,8 +210,10 @@ impl RoomDirectory for ProxyRooms {
     fn find_at_peers(&self, key: RoomKey) -> BoxFuture<'_, Option<UpstreamName>> {
         let (peers, heard) = (self.peers.clone(), self.heard.lock().clone());
         let search = self.runtime.spawn(async move {
-            let mut calls: FuturesUnordered<_> =
-                heard.into_iter().map(|node| peers.find_upstream(node, key, SPREAD_TIMEOUT)).collect();
+            let mut calls: FuturesUnordered<_> = heard
+                .into_iter()
+                .map(|node| peers.find_upstream(node, key, SPREAD_TIMEOUT))
+                .collect();
             loop {
                 if let Ok(Some(upstream)) = calls.next().await? {
                     return Some(upstream);
@@ -193,13 +229,19 @@ impl RoomDirectory for ProxyRooms {
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
-    ) -> Pinned<Box<dyn Future<Output = Result<UpstreamName, RoomPlacementError>> + Send + 'a>> {
+    ) -> Pinned<Box<dyn Future<Output = Result<UpstreamName, RoomPlacementError>> + Send + 'a>>
+    {
         Box::pin(async move {
-            let placed = self.sessions.place_for(Some(client), room, proposal, replace).await;
-            placed.map(|placed| placed.upstream).map_err(|refused| match refused {
-                PlacementError::QuorumUnknown => RoomPlacementError::QuorumUnknown,
-                PlacementError::TooManyNewRooms => RoomPlacementError::TooManyNew,
-            })
+            let placed = self
+                .sessions
+                .place_for(Some(client), room, proposal, replace)
+                .await;
+            placed
+                .map(|placed| placed.upstream)
+                .map_err(|refused| match refused {
+                    PlacementError::QuorumUnknown => RoomPlacementError::QuorumUnknown,
+                    PlacementError::TooManyNewRooms => RoomPlacementError::TooManyNew,
+                })
         })
     }
 }
@@ -212,7 +254,11 @@ mod tests {
     use twinsite_model::Token;
 
     fn pin_at(upstream: &str, version: u64) -> RoomPin {
-        RoomPin { upstream: UpstreamName::new(upstream).unwrap(), version, token: Token::new(1, 1) }
+        RoomPin {
+            upstream: UpstreamName::new(upstream).unwrap(),
+            version,
+            token: Token::new(1, 1),
+        }
     }
 
     fn now<T>(future: impl Future<Output = T>) -> T {
@@ -225,14 +271,46 @@ mod tests {
     #[test]
     fn a_silent_peer_makes_the_best_answer_incomplete() {
         type Answer = Result<Option<RoomPin>, &'static str>;
-        let gathered =
-            |answers: Vec<Answer>| now(gather_answers(answers.into_iter().map(std::future::ready).collect()));
-        let best =
-            gathered(vec![Ok(Some(pin_at("one", 5))), Err("silent"), Ok(Some(pin_at("two", 7))), Ok(None)]);
-        assert_eq!(best, PeersAnswer { pin: Some(pin_at("two", 7)), complete: false });
-        assert_eq!(gathered(vec![Ok(None), Ok(None)]), PeersAnswer { pin: None, complete: true });
-        assert_eq!(gathered(vec![Ok(None), Err("silent")]), PeersAnswer { pin: None, complete: false });
-        assert_eq!(gathered(vec![]), PeersAnswer { pin: None, complete: true }, "there is no other node");
+        let gathered = |answers: Vec<Answer>| {
+            now(gather_answers(
+                answers.into_iter().map(std::future::ready).collect(),
+            ))
+        };
+        let best = gathered(vec![
+            Ok(Some(pin_at("one", 5))),
+            Err("silent"),
+            Ok(Some(pin_at("two", 7))),
+            Ok(None),
+        ]);
+        assert_eq!(
+            best,
+            PeersAnswer {
+                pin: Some(pin_at("two", 7)),
+                complete: false
+            }
+        );
+        assert_eq!(
+            gathered(vec![Ok(None), Ok(None)]),
+            PeersAnswer {
+                pin: None,
+                complete: true
+            }
+        );
+        assert_eq!(
+            gathered(vec![Ok(None), Err("silent")]),
+            PeersAnswer {
+                pin: None,
+                complete: false
+            }
+        );
+        assert_eq!(
+            gathered(vec![]),
+            PeersAnswer {
+                pin: None,
+                complete: true
+            },
+            "there is no other node"
+        );
     }
 
     #[test]

@@ -19,13 +19,19 @@ impl SilentSites {
     pub(super) fn review(&mut self, shared: &NodeShared) {
         let before = std::mem::replace(&mut self.0, shared.node.reachable_nodes());
         let state = shared.node.raft.state();
-        let Some(spec) = state.spec.as_ref().filter(|_| before != self.0) else { return };
+        let Some(spec) = state.spec.as_ref().filter(|_| before != self.0) else {
+            return;
+        };
         let (timing, sites) = (spec.timing(), fallen_silent(spec, &before, &self.0));
         let silence = SiteSilence {
             since: Instant::now() - ping_interval(&timing),
             connect_timeout: CONNECT_TIMEOUT_MIN.max(3 * timing.round_trip_max()),
         };
-        for upstream in spec.upstreams.iter().filter(|upstream| sites.contains(&upstream.site)) {
+        for upstream in spec
+            .upstreams
+            .iter()
+            .filter(|upstream| sites.contains(&upstream.site))
+        {
             shared.probes.suspect_site_loss(&upstream.name, silence);
         }
     }
@@ -38,7 +44,11 @@ fn fallen_silent<'a>(
     now: &BTreeSet<NodeId>,
 ) -> BTreeSet<&'a SiteName> {
     let sites = |nodes: &BTreeSet<NodeId>| -> BTreeSet<_> {
-        spec.nodes.iter().filter(|node| nodes.contains(&node.id)).map(|node| &node.site).collect()
+        spec.nodes
+            .iter()
+            .filter(|node| nodes.contains(&node.id))
+            .map(|node| &node.site)
+            .collect()
     };
     &sites(before) - &sites(now)
 }
@@ -49,12 +59,16 @@ mod tests {
 
     #[test]
     fn a_site_falls_silent_with_its_last_node() {
-        let spec =
-            twinsite_model::spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml"))
-                .unwrap();
+        let spec = twinsite_model::spec::from_toml(include_str!(
+            "../../../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
         let silent = |before: &[u64], now: &[u64]| {
             let [before, now] = [before, now].map(|ids| ids.iter().copied().map(NodeId).collect());
-            fallen_silent(&spec, &before, &now).into_iter().map(SiteName::as_str).collect::<Vec<_>>()
+            fallen_silent(&spec, &before, &now)
+                .into_iter()
+                .map(SiteName::as_str)
+                .collect::<Vec<_>>()
         };
         assert_eq!(silent(&[1, 2, 3], &[2, 3]), [""; 0]);
         assert_eq!(silent(&[2, 3], &[3]), ["gra"]);

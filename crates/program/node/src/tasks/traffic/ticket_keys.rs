@@ -14,7 +14,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Rotates the key whenever it is due,. Never returns.
 pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
-    let (Context { raft, controller_task, .. }, credentials) = (&*shared.node, &shared.credentials);
+    let (
+        Context {
+            raft,
+            controller_task,
+            ..
+        },
+        credentials,
+    ) = (&*shared.node, &shared.credentials);
     let mut looks = tokio::time::interval(LOOK_EVERY);
     loop {
         record_success();
@@ -27,7 +34,12 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
             continue;
         }
         // An excluded node must not learn the new secret. A removed one gets the log until it has left the membership.
-        let is_leaving = raft.status().borrow().members.keys().any(|node| raft.is_retired(*node));
+        let is_leaving = raft
+            .status()
+            .borrow()
+            .members
+            .keys()
+            .any(|node| raft.is_retired(*node));
         if is_leaving || credentials.is_excluded() {
             continue;
         }
@@ -36,11 +48,19 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
             tracing::warn!(%error, "session ticket key could not be generated");
             continue;
         }
-        let command = Command::RotateTicketKey { secret: TicketSecret::new(secret) };
-        match raft.propose(&Proposal::by_controller(now, command)).await.map(|applied| applied.result) {
+        let command = Command::RotateTicketKey {
+            secret: TicketSecret::new(secret),
+        };
+        match raft
+            .propose(&Proposal::by_controller(now, command))
+            .await
+            .map(|applied| applied.result)
+        {
             Ok(Ok(Effect::Done)) => tracing::info!("session ticket key rotated"),
             Ok(Ok(_)) => tracing::debug!("session ticket key needed no rotation"),
-            Ok(Err(refusal)) => tracing::warn!(%refusal, "session ticket key rotation was rejected"),
+            Ok(Err(refusal)) => {
+                tracing::warn!(%refusal, "session ticket key rotation was rejected")
+            }
             Err(error) => {
                 tracing::debug!(%error, "session ticket key rotation failed; retrying");
             }
@@ -51,5 +71,7 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
 fn is_due(state: &State, now: WallTime) -> bool {
     let speaks_tls = state.spec.as_ref().is_some_and(|spec| spec.speaks_tls());
     // Use the later of both clocks, as the state machine will.
-    speaks_tls && state.format >= Format::EDGE && ticket_keys::is_due(&state.ticket_keys, now.max(state.wall))
+    speaks_tls
+        && state.format >= Format::EDGE
+        && ticket_keys::is_due(&state.ticket_keys, now.max(state.wall))
 }

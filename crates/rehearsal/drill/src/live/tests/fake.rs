@@ -84,14 +84,23 @@ impl FakeLiveCluster {
             leader: Some(name("wit-1")),
             owner: Some((name("gra-1"), Token::new(1, 1))),
             moving: false,
-            verdicts: spec.upstreams.iter().map(|one| (one.name.clone(), Verdict::Healthy)).collect(),
+            verdicts: spec
+                .upstreams
+                .iter()
+                .map(|one| (one.name.clone(), Verdict::Healthy))
+                .collect(),
             heard: spec.nodes.iter().map(|node| node.name.clone()).collect(),
             redis: None,
             is_green: true,
             alarms: [].into(),
         };
         Self(Arc::new(Mutex::new(FakeState {
-            status: LiveStatus { cluster, paused_by: None, drill: Some(DRILL), stop: None },
+            status: LiveStatus {
+                cluster,
+                paused_by: None,
+                drill: Some(DRILL),
+                stop: None,
+            },
             move_takes: Duration::from_millis(100),
             forward_only: false,
             refuses: None,
@@ -109,7 +118,14 @@ impl FakeLiveCluster {
     }
 
     pub(super) fn owner(&self) -> String {
-        self.world().status.cluster.owner.as_ref().unwrap().0.to_string()
+        self.world()
+            .status
+            .cluster
+            .owner
+            .as_ref()
+            .unwrap()
+            .0
+            .to_string()
     }
 
     pub(super) fn requests(&self) -> Vec<String> {
@@ -117,10 +133,19 @@ impl FakeLiveCluster {
     }
 
     /// Runs `happens` in the background once the cluster has received `request`.
-    pub(super) fn after(&self, request: &'static str, happens: impl FnOnce(&Self) + Send + 'static) {
+    pub(super) fn after(
+        &self,
+        request: &'static str,
+        happens: impl FnOnce(&Self) + Send + 'static,
+    ) {
         let this = self.clone();
         tokio::spawn(async move {
-            while !this.world().requests.iter().any(|known| known.starts_with(request)) {
+            while !this
+                .world()
+                .requests
+                .iter()
+                .any(|known| known.starts_with(request))
+            {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             happens(&this);
@@ -153,30 +178,54 @@ impl FakeLiveCluster {
                     return; // cancelled
                 }
                 let (_, token) = world.status.cluster.owner.clone().unwrap();
-                let token = Token { epoch: twinsite_model::Epoch(token.epoch.0 + 1), ..token };
+                let token = Token {
+                    epoch: twinsite_model::Epoch(token.epoch.0 + 1),
+                    ..token
+                };
                 world.status.cluster.owner = Some((node.clone(), token));
                 world.status.cluster.moving = false;
             }
             let (_, token) = this.world().status.cluster.owner.clone().unwrap();
             let id = spec().node_named(&node).unwrap().id;
-            let owner =
-                Owner { node: id, incarnation: Incarnation(1), token, since: WallTime(1), revoked: false };
+            let owner = Owner {
+                node: id,
+                incarnation: Incarnation(1),
+                token,
+                since: WallTime(1),
+                revoked: false,
+            };
             this.emit(Event::OwnerChanged { ip: ip(), owner });
-            this.emit(Event::OperationEnded { ip: ip(), operation, outcome: Outcome::Verified });
+            this.emit(Event::OperationEnded {
+                ip: ip(),
+                operation,
+                outcome: Outcome::Verified,
+            });
         });
     }
 
     pub(super) fn emit(&self, event: Event) {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        let since = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap();
         let at = WallTime(since.as_millis() as u64);
-        let item = DrillEvent { revision: Revision(10), at, event };
-        self.world().watchers.retain(|watcher| watcher.try_send(item.clone()).is_ok());
+        let item = DrillEvent {
+            revision: Revision(10),
+            at,
+            event,
+        };
+        self.world()
+            .watchers
+            .retain(|watcher| watcher.try_send(item.clone()).is_ok());
     }
 
     fn ask(&self, what: String) -> Result<(), ClusterApiError> {
         let mut world = self.world();
         world.requests.push(what);
-        if world.no_quorum { Err(error("no quorum", true)) } else { Ok(()) }
+        if world.no_quorum {
+            Err(error("no quorum", true))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -185,7 +234,12 @@ pub(super) fn name(name: &str) -> NodeName {
 }
 
 fn error(message: &str, retryable: bool) -> ClusterApiError {
-    ClusterApiError { message: message.to_owned(), retryable, forbidden: false, no_candidate: false }
+    ClusterApiError {
+        message: message.to_owned(),
+        retryable,
+        forbidden: false,
+        no_candidate: false,
+    }
 }
 
 impl ClusterApi for FakeLiveCluster {
@@ -252,7 +306,11 @@ impl LiveCluster for FakeLiveCluster {
     fn live_status(&self) -> BoxFuture<'_, Result<LiveStatus, ClusterApiError>> {
         Box::pin(async move {
             let world = self.world();
-            if world.no_quorum { Err(error("no quorum", true)) } else { Ok(world.status.clone()) }
+            if world.no_quorum {
+                Err(error("no quorum", true))
+            } else {
+                Ok(world.status.clone())
+            }
         })
     }
 
@@ -298,7 +356,10 @@ impl Probes for FakeLiveCluster {
         let mut world = self.world();
         let now = now();
         let identity = world.status.cluster.owner.clone();
-        let identity = identity.map(|(node, token)| ResponderIdentity { node, token: Some(token) });
+        let identity = identity.map(|(node, token)| ResponderIdentity {
+            node,
+            token: Some(token),
+        });
         if let Some(identity) = identity.filter(|_| !world.status.cluster.moving) {
             let answer = ResponseRecord {
                 kind: Kind::NewConnection,

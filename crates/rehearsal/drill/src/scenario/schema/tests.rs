@@ -10,7 +10,10 @@ const STEP: &str = "[[step]]\ndo.kill = { nodes = \"owner\" }\n";
 
 fn validator() -> Validator {
     let schema: Value = serde_json::from_str(json_schema()).unwrap();
-    assert_eq!(schema["$schema"], "https://json-schema.org/draft/2020-12/schema");
+    assert_eq!(
+        schema["$schema"],
+        "https://json-schema.org/draft/2020-12/schema"
+    );
     Validator(schema)
 }
 
@@ -71,15 +74,23 @@ fn schema_and_parser_reject_the_same_errors() {
         LEAST.to_owned(),
     ]);
     for text in wrong {
-        assert!(!validator.is_valid(&value(&text)), "the schema takes:\n{text}");
-        assert!(Scenario::parse("x.toml", &text).is_err(), "the program takes:\n{text}");
+        assert!(
+            !validator.is_valid(&value(&text)),
+            "the schema takes:\n{text}"
+        );
+        assert!(
+            Scenario::parse("x.toml", &text).is_err(),
+            "the program takes:\n{text}"
+        );
     }
 }
 
 /// Returns the accepted keywords that the parser lists when it meets an unknown one.
 fn accepted_keywords(text: &str) -> BTreeSet<String> {
     let errors = Scenario::parse("x.toml", text).unwrap_err();
-    let [error] = errors.as_slice() else { panic!("{errors:?}") };
+    let [error] = errors.as_slice() else {
+        panic!("{errors:?}")
+    };
     let problem = &error.diagnostic.message;
     let (_, words) = problem
         .split_once("; write one of: ")
@@ -89,11 +100,21 @@ fn accepted_keywords(text: &str) -> BTreeSet<String> {
     let words = words.trim_start_matches("one of ");
     let word = |word: &str| word.trim().trim_matches('`').to_owned();
     // With two keywords the message has the form "`a` or `b`".
-    words.split([',']).flat_map(|part| part.split(" or ")).map(word).filter(|word| !word.is_empty()).collect()
+    words
+        .split([','])
+        .flat_map(|part| part.split(" or "))
+        .map(word)
+        .filter(|word| !word.is_empty())
+        .collect()
 }
 
 /// Walks the schema and compares it with the parser. `lead` builds a text that takes the parser to the same place.
-fn agree(validator: &Validator, schema: &Value, lead: &dyn Fn(&str) -> String, checked: &mut usize) {
+fn agree(
+    validator: &Validator,
+    schema: &Value,
+    lead: &dyn Fn(&str) -> String,
+    checked: &mut usize,
+) {
     let schema = validator.resolved(schema);
     if let Some(properties) = schema["properties"].as_object() {
         let known: BTreeSet<_> = properties.keys().cloned().collect();
@@ -108,7 +129,9 @@ fn agree(validator: &Validator, schema: &Value, lead: &dyn Fn(&str) -> String, c
         return;
     }
     for choice in ["oneOf", "anyOf"] {
-        let Some(choices) = schema[choice].as_array() else { continue };
+        let Some(choices) = schema[choice].as_array() else {
+            continue;
+        };
         let mut known = BTreeSet::new();
         for one in choices {
             if let Some(word) = one["const"].as_str() {
@@ -124,15 +147,29 @@ fn agree(validator: &Validator, schema: &Value, lead: &dyn Fn(&str) -> String, c
                 }
             }
         }
-        let unknown = if choice == "anyOf" { "\"Zzz!\"" } else { "\"zzz\"" };
-        assert_eq!(accepted_keywords(&lead(unknown)), known, "{}", lead(unknown));
+        let unknown = if choice == "anyOf" {
+            "\"Zzz!\""
+        } else {
+            "\"zzz\""
+        };
+        assert_eq!(
+            accepted_keywords(&lead(unknown)),
+            known,
+            "{}",
+            lead(unknown)
+        );
         *checked += 1;
     }
 }
 
 #[track_caller]
 fn described(schema: &Value, what: &str) {
-    assert!(schema["description"].as_str().is_some_and(|text| text.len() > 2), "{what}: {schema}");
+    assert!(
+        schema["description"]
+            .as_str()
+            .is_some_and(|text| text.len() > 2),
+        "{what}: {schema}"
+    );
 }
 
 #[test]
@@ -140,7 +177,12 @@ fn schema_and_parser_accept_the_same_keywords() {
     let validator = validator();
     let mut checked = 0;
     let root = accepted_keywords(&format!("zzz = 1\n{LEAST}{STEP}"));
-    let known: BTreeSet<_> = validator.0["properties"].as_object().unwrap().keys().cloned().collect();
+    let known: BTreeSet<_> = validator.0["properties"]
+        .as_object()
+        .unwrap()
+        .keys()
+        .cloned()
+        .collect();
     assert_eq!(root, known);
     for (key, part) in validator.0["properties"].as_object().unwrap() {
         described(part, key);

@@ -29,20 +29,31 @@ pub fn unserved_after_fault(
     provider: impl Fn(Period) -> Duration,
 ) -> Option<LivenessViolation> {
     let mut found = Vec::new();
-    for outage in failing.iter().filter(|outage| outage.lasts() > CARRIER_LIMIT) {
-        let before = answers.iter().filter(|answer| answer.floating && answer.received <= outage.from);
+    for outage in failing
+        .iter()
+        .filter(|outage| outage.lasts() > CARRIER_LIMIT)
+    {
+        let before = answers
+            .iter()
+            .filter(|answer| answer.floating && answer.received <= outage.from);
         let named = before.filter(|answer| answer.identity.is_some());
-        let Some(owner) = named.max_by_key(|answer| answer.received).and_then(answering_node) else {
+        let Some(owner) = named
+            .max_by_key(|answer| answer.received)
+            .and_then(answering_node)
+        else {
             continue;
         };
         for from in history.starts_in(*outage) {
-            let faults = NetworkFault::ALL.into_iter().filter(|fault| fault.stops_service());
-            let rest = Period { from, to: outage.to };
-            found.extend(
-                faults.filter_map(|fault| {
-                    violation(rest, owner, fault, provider(rest), history, layout, bounds)
-                }),
-            );
+            let faults = NetworkFault::ALL
+                .into_iter()
+                .filter(|fault| fault.stops_service());
+            let rest = Period {
+                from,
+                to: outage.to,
+            };
+            found.extend(faults.filter_map(|fault| {
+                violation(rest, owner, fault, provider(rest), history, layout, bounds)
+            }));
         }
     }
     found.into_iter().max_by_key(LivenessViolation::excess)
@@ -51,7 +62,9 @@ pub fn unserved_after_fault(
 /// Failing probes of a routed address may lie with its provider. So the cluster waits for the host's own evidence, or a minute.
 const fn routed_delay(fault: NetworkFault) -> Duration {
     match fault {
-        NetworkFault::NoCarrier | NetworkFault::NoDefaultRoute | NetworkFault::NoUpstreams => Duration::ZERO,
+        NetworkFault::NoCarrier | NetworkFault::NoDefaultRoute | NetworkFault::NoUpstreams => {
+            Duration::ZERO
+        }
         NetworkFault::DeadUplink => Duration::from_secs(15),
         _ => Duration::from_mins(1),
     }
@@ -73,7 +86,9 @@ fn violation(
     };
     let during = |allowed| history.between(outage.from, outage.from + allowed);
     // A node that fails at the same time may have been the leader.
-    if during(allowed).any(|now| !now.links.is_empty() || now.nodes.values().any(|node| !node.votes())) {
+    if during(allowed)
+        .any(|now| !now.links.is_empty() || now.nodes.values().any(|node| !node.votes()))
+    {
         allowed += bounds.takeover;
     }
     let conditions: Vec<_> = during(allowed).collect();
@@ -82,18 +97,33 @@ fn violation(
         return None;
     }
     let (quorum, candidate) = could_serve(&conditions, Some(owner), layout)?;
-    Some(LivenessViolation { since: outage.from, lasted: outage.lasts(), allowed, quorum, candidate })
+    Some(LivenessViolation {
+        since: outage.from,
+        lasted: outage.lasts(),
+        allowed,
+        quorum,
+        candidate,
+    })
 }
 
 /// Whether the owner has faults that only the witness can detect, while the witness cannot probe or report.
 pub(super) fn is_undetectable(now: &Conditions, owner: Option<&NodeName>, layout: &Layout) -> bool {
-    let of_owner = now.faults.iter().filter(|(node, fault)| Some(node) == owner && fault.stops_service());
+    let of_owner = now
+        .faults
+        .iter()
+        .filter(|(node, fault)| Some(node) == owner && fault.stops_service());
     let mut of_owner = of_owner.peekable();
-    let mut witnesses = layout.nodes.iter().filter(|node| node.kind == NodeKind::Witness);
+    let mut witnesses = layout
+        .nodes
+        .iter()
+        .filter(|node| node.kind == NodeKind::Witness);
     of_owner.peek().is_some()
         && of_owner.all(|(_, fault)| fault.needs_routed_observer())
         && !witnesses.any(|witness| {
             now.nodes.get(&witness.name) == Some(&NodeCondition::Well)
-                && now.links.keys().all(|(from, to)| *from != witness.site && *to != witness.site)
+                && now
+                    .links
+                    .keys()
+                    .all(|(from, to)| *from != witness.site && *to != witness.site)
         })
 }

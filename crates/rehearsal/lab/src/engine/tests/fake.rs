@@ -21,8 +21,9 @@ use twinsite_drill::process_name::{Log, ProcessName};
 use twinsite_drill::scenario::response_mode::ResponseMode;
 use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_model::{
-    ClusterSpec, Event, Generation, Incarnation, NodeName, OperationId, OperationKind, Outcome, Owner,
-    Profile, Reason, Revision, SiteName, Step, StepResult, Token, UpstreamName, Verdict as Health, WallTime,
+    ClusterSpec, Event, Generation, Incarnation, NodeName, OperationId, OperationKind, Outcome,
+    Owner, Profile, Reason, Revision, SiteName, Step, StepResult, Token, UpstreamName,
+    Verdict as Health, WallTime,
 };
 
 /// How the old owner is kept from answering.
@@ -80,8 +81,12 @@ pub(super) struct FakeCluster(pub(super) Arc<FakeState>);
 impl FakeCluster {
     pub(super) async fn start(fence: Fence, folder: PathBuf, block: &LoopbackBlock) -> Self {
         // The audit limits each outage by the profile, and a loaded machine keeps the limits of this one.
-        let layout =
-            Layout::paired(block.number(), Profile::Wan, &ClusterShape::default(), StoreChoice::Embedded);
+        let layout = Layout::paired(
+            block.number(),
+            Profile::Wan,
+            &ClusterShape::default(),
+            StoreChoice::Embedded,
+        );
         let owner = layout.nodes[0].name.clone();
         let fake = Self(Arc::new(FakeState {
             spec: Mutex::new(layout.spec()),
@@ -118,7 +123,11 @@ impl FakeCluster {
         let site = &self.0.layout.node(&owner).unwrap().site;
         for instance in &self.0.layout.instances {
             let address = self.0.layout.announced(&instance.site, Some(site));
-            std::fs::write(self.0.folder.join(instance.name.as_str()), address.to_string()).unwrap();
+            std::fs::write(
+                self.0.folder.join(instance.name.as_str()),
+                address.to_string(),
+            )
+            .unwrap();
         }
     }
 
@@ -133,16 +142,26 @@ impl FakeCluster {
                 let (stream, _) = listener.accept().await.unwrap();
                 let trace = format!("x-twinsite-node: {node}\r\nx-twinsite-token: {token}\r\n");
                 let upstream = instances[0].address;
-                into.lock().spawn(async move { answer(stream, trace, upstream).await.unwrap_or(()) });
+                into.lock()
+                    .spawn(async move { answer(stream, trace, upstream).await.unwrap_or(()) });
             }
         });
         *self.0.serving.lock() = Some((task.abort_handle(), connections));
     }
 
     fn change(&self, event: Event) {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-        let item = DrillEvent { revision: Revision(1), at: WallTime(since.as_millis() as u64), event };
-        self.0.watchers.lock().retain(|watcher| watcher.try_send(item.clone()).is_ok());
+        let since = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap();
+        let item = DrillEvent {
+            revision: Revision(1),
+            at: WallTime(since.as_millis() as u64),
+            event,
+        };
+        self.0
+            .watchers
+            .lock()
+            .retain(|watcher| watcher.try_send(item.clone()).is_ok());
     }
 
     /// Kills the owner and lets a node of the other site take over.
@@ -177,15 +196,27 @@ impl FakeCluster {
             evidence: Vec::new(),
         });
         for step in [Step::Fence, Step::Move, Step::Announce, Step::Verify] {
-            self.change(Event::StepStarted { ip: ip.clone(), operation, step });
+            self.change(Event::StepStarted {
+                ip: ip.clone(),
+                operation,
+                step,
+            });
             tokio::time::sleep(Duration::from_millis(10)).await;
             if step == Step::Move {
                 let token = Token::new(1, 2);
                 *self.0.owner.lock() = (target.name.clone(), token);
                 let since = WallTime(0);
-                let owner =
-                    Owner { node: target.id, incarnation: Incarnation(1), token, since, revoked: false };
-                self.change(Event::OwnerChanged { ip: ip.clone(), owner });
+                let owner = Owner {
+                    node: target.id,
+                    incarnation: Incarnation(1),
+                    token,
+                    since,
+                    revoked: false,
+                };
+                self.change(Event::OwnerChanged {
+                    ip: ip.clone(),
+                    owner,
+                });
                 self.serve().await;
                 self.announce();
             }
@@ -198,7 +229,11 @@ impl FakeCluster {
                 detail: String::new(),
             });
         }
-        self.change(Event::OperationEnded { ip, operation, outcome: Outcome::Verified });
+        self.change(Event::OperationEnded {
+            ip,
+            operation,
+            outcome: Outcome::Verified,
+        });
     }
 }
 
@@ -234,7 +269,12 @@ impl DrillBackend for FakeCluster {
     }
 
     fn processes(&self) -> Vec<ProcessName> {
-        self.0.layout.nodes.iter().map(|node| ProcessName::Node(node.name.clone())).collect()
+        self.0
+            .layout
+            .nodes
+            .iter()
+            .map(|node| ProcessName::Node(node.name.clone()))
+            .collect()
     }
 
     fn pids(&self) -> PidTable {
@@ -245,7 +285,10 @@ impl DrillBackend for FakeCluster {
         self.0.running.lock().contains(process)
     }
 
-    fn kill<'a>(&'a mut self, processes: &'a [ProcessName]) -> BoxFuture<'a, Result<(), BackendError>> {
+    fn kill<'a>(
+        &'a mut self,
+        processes: &'a [ProcessName],
+    ) -> BoxFuture<'a, Result<(), BackendError>> {
         Box::pin(async move {
             for process in processes {
                 self.0.running.lock().remove(process);
@@ -258,7 +301,10 @@ impl DrillBackend for FakeCluster {
         })
     }
 
-    fn terminate<'a>(&'a mut self, process: &'a ProcessName) -> BoxFuture<'a, Result<(), BackendError>> {
+    fn terminate<'a>(
+        &'a mut self,
+        process: &'a ProcessName,
+    ) -> BoxFuture<'a, Result<(), BackendError>> {
         self.kill(std::slice::from_ref(process))
     }
 
@@ -279,7 +325,12 @@ impl DrillBackend for FakeCluster {
         wan::LinkShape::default()
     }
 
-    fn set_link(&mut self, _: &SiteName, _: &SiteName, _: wan::LinkShape) -> Result<(), BackendError> {
+    fn set_link(
+        &mut self,
+        _: &SiteName,
+        _: &SiteName,
+        _: wan::LinkShape,
+    ) -> Result<(), BackendError> {
         Ok(())
     }
 
@@ -345,7 +396,10 @@ impl DrillBackend for FakeCluster {
     }
 
     fn logs(&self) -> Vec<Log> {
-        vec![Log { name: "node-gra-1".to_owned(), end: b"said\n".to_vec() }]
+        vec![Log {
+            name: "node-gra-1".to_owned(),
+            end: b"said\n".to_vec(),
+        }]
     }
 
     fn wait_healthy(&mut self, _: Duration) -> BoxFuture<'_, Result<(), BackendError>> {
@@ -364,7 +418,11 @@ impl ClusterApi for FakeCluster {
                 leader: Some(layout.nodes[4].name.clone()),
                 owner: Some(self.0.owner.lock().clone()),
                 moving: self.0.serving.lock().is_none(),
-                verdicts: layout.instances.iter().map(|instance| healthy(&instance.name)).collect(),
+                verdicts: layout
+                    .instances
+                    .iter()
+                    .map(|instance| healthy(&instance.name))
+                    .collect(),
                 heard: layout.nodes.iter().map(|node| node.name.clone()).collect(),
                 redis: None,
                 is_green: true,

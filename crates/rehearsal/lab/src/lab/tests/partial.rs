@@ -23,7 +23,9 @@ fn on<T: Send + 'static>(
 
 /// Starts a TCP echo server that runs until the process exits.
 fn tcp_echo(host: &str, address: SocketAddr) -> SocketAddr {
-    let listener = on(host, move || TcpListener::bind(address).unwrap()).join().unwrap();
+    let listener = on(host, move || TcpListener::bind(address).unwrap())
+        .join()
+        .unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             std::thread::spawn(move || io::copy(&mut &stream, &mut &stream));
@@ -48,8 +50,10 @@ impl Paths {
         let node = &layout.nodes[0];
         let public = tcp_echo("gra-1", layout.own_http(node));
         let peer = tcp_echo("gra-1", SocketAddr::new(node.ip, PEER_PORT));
-        let upstream =
-            tcp_echo("gra-meet-1", SocketAddr::new(layout.instances[0].address.ip(), MEETING_PORT));
+        let upstream = tcp_echo(
+            "gra-meet-1",
+            SocketAddr::new(layout.instances[0].address.ip(), MEETING_PORT),
+        );
         Self(vec![
             ("client", CLIENTS, public, SMALL),
             ("large", CLIENTS, public, LARGE),
@@ -69,12 +73,29 @@ impl Paths {
             attempts.map(|(name, host, to, length)| (name, on(host, move || exchange(to, length))));
         let attempts: Vec<_> = attempts.collect();
         let mut lookup = Command::new("ip");
-        lookup.args(["netns", "exec", &namespace("gra-1"), "getent", "ahosts", "gra-meet-1.lab.test."]);
-        let found = lookup.env("RES_OPTIONS", "timeout:1 attempts:1").output().unwrap().stdout;
-        let resolved = String::from_utf8(found).unwrap().contains(&self.0[7].2.ip().to_string());
-        let failed =
-            attempts.into_iter().filter_map(|(name, attempt)| attempt.join().unwrap().err().map(|_| name));
-        failed.chain((!resolved).then_some("resolver")).collect::<Vec<_>>().join(" ")
+        lookup.args([
+            "netns",
+            "exec",
+            &namespace("gra-1"),
+            "getent",
+            "ahosts",
+            "gra-meet-1.lab.test.",
+        ]);
+        let found = lookup
+            .env("RES_OPTIONS", "timeout:1 attempts:1")
+            .output()
+            .unwrap()
+            .stdout;
+        let resolved = String::from_utf8(found)
+            .unwrap()
+            .contains(&self.0[7].2.ip().to_string());
+        let failed = attempts
+            .into_iter()
+            .filter_map(|(name, attempt)| attempt.join().unwrap().err().map(|_| name));
+        failed
+            .chain((!resolved).then_some("resolver"))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[track_caller]
@@ -85,7 +106,10 @@ impl Paths {
             if broken == expected {
                 return;
             }
-            assert!(Instant::now() < deadline, "{when}: `{broken}` fail, not `{expected}`");
+            assert!(
+                Instant::now() < deadline,
+                "{when}: `{broken}` fail, not `{expected}`"
+            );
         }
     }
 }
@@ -99,7 +123,9 @@ fn lab_with_nft(family: Family) -> Option<(Arc<LabNetwork>, Layout)> {
 }
 
 fn each_fault_breaks_only_its_paths(family: Family) {
-    let Some((lab, layout)) = lab_with_nft(family) else { return };
+    let Some((lab, layout)) = lab_with_nft(family) else {
+        return;
+    };
     let paths = Paths::start(&layout);
     paths.wait_until_broken("", "at first");
     for (fault, broken) in [
@@ -115,7 +141,11 @@ fn each_fault_breaks_only_its_paths(family: Family) {
         lab.add_fault("gra-1", fault).unwrap();
         paths.wait_until_broken(broken, fault.as_str());
         let link = output_on("gra-1", &["ip", "-oneline", "link", "show", INTERFACE]);
-        assert_eq!(link.contains("NO-CARRIER"), fault == NetworkFault::NoCarrier, "{fault}: {link}");
+        assert_eq!(
+            link.contains("NO-CARRIER"),
+            fault == NetworkFault::NoCarrier,
+            "{fault}: {link}"
+        );
         lab.heal_hosts().unwrap();
         paths.wait_until_broken("", &format!("after {fault}"));
     }
@@ -140,7 +170,9 @@ fn each_fault_breaks_only_its_ipv6_paths() {
 #[test]
 #[ignore = "needs root and a process of its own"]
 fn heavy_loss_applies_to_both_directions() {
-    let Some((lab, layout)) = lab_with_nft(Family::Ipv4) else { return };
+    let Some((lab, layout)) = lab_with_nft(Family::Ipv4) else {
+        return;
+    };
     let server = echo("gra-1", layout.public_address(layout.nodes[0].ip));
     let mut client = EchoClient::new(CLIENTS, layout.client(0), server);
     client.comes_through();
@@ -161,10 +193,16 @@ fn heavy_loss_applies_to_both_directions() {
 #[ignore = "needs root and a process of its own"]
 fn the_router_drops_foreign_source_addresses() {
     for family in [Family::Ipv4, Family::Ipv6] {
-        let Some((_lab, layout)) = lab_of(family) else { return };
+        let Some((_lab, layout)) = lab_of(family) else {
+            return;
+        };
         let (server, private) = (echo(CLIENTS, layout.client(0)), layout.nodes[0].ip);
         EchoClient::new("gra-1", layout.public_address(private), server).comes_through();
         EchoClient::new("gra-1", private, echo(CLIENTS, layout.operator())).comes_through();
-        assert_eq!(EchoClient::new("gra-1", private, server).round_trip(), None, "{family:?}");
+        assert_eq!(
+            EchoClient::new("gra-1", private, server).round_trip(),
+            None,
+            "{family:?}"
+        );
     }
 }

@@ -16,11 +16,18 @@ const START_MAX: Duration = Duration::from_secs(2);
 impl Cluster {
     /// Condition of a node, with its guardian and its host.
     pub fn node_condition(&mut self, node: &NodeName) -> NodeCondition {
-        let processes = [ProcessName::Node(node.clone()), ProcessName::Guardian(node.clone())];
+        let processes = [
+            ProcessName::Node(node.clone()),
+            ProcessName::Guardian(node.clone()),
+        ];
         let ages = processes.map(|process| self.children.age(&process));
         let [Some(own), Some(guardian)] = ages else {
             let is_released = self.released.contains(node);
-            return if is_released { NodeCondition::Released } else { NodeCondition::Gone };
+            return if is_released {
+                NodeCondition::Released
+            } else {
+                NodeCondition::Gone
+            };
         };
         let faults = self.network_faults(node);
         if self.is_cut(node.as_str()) {
@@ -42,8 +49,14 @@ impl Cluster {
 
     /// Whether a meeting instance is healthy.
     pub fn instance_is_well(&mut self, instance: &UpstreamName) -> bool {
-        let place = self.layout.instances.iter().find(|place| place.name == *instance);
-        let host = place.and_then(|place| place.beside.as_ref()).map_or(instance.as_str(), NodeName::as_str);
+        let place = self
+            .layout
+            .instances
+            .iter()
+            .find(|place| place.name == *instance);
+        let host = place
+            .and_then(|place| place.beside.as_ref())
+            .map_or(instance.as_str(), NodeName::as_str);
         let mode = fs::read_to_string(self.files.answers(instance)).unwrap_or_default();
         let answers_well = mode.is_empty() || mode.trim() == ResponseMode::Well.to_string();
         let is_reached = !self.is_cut(host);

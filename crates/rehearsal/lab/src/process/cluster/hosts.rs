@@ -13,18 +13,30 @@ const CERTIFICATE: [(&str, &str); 2] = [("tls.pem", "ended.pem"), ("tls.key", "e
 
 impl Cluster {
     /// Breaks one part of the network of a node's host, until the links are healed.
-    pub fn add_network_fault(&self, node: &NodeName, fault: NetworkFault) -> Result<(), ProcessError> {
-        Ok(self.in_lab("network-fault")?.add_fault(node.as_str(), fault)?)
+    pub fn add_network_fault(
+        &self,
+        node: &NodeName,
+        fault: NetworkFault,
+    ) -> Result<(), ProcessError> {
+        Ok(self
+            .in_lab("network-fault")?
+            .add_fault(node.as_str(), fault)?)
     }
 
     /// Returns the partial faults of the network of a node's host.
     pub fn network_faults(&self, node: &NodeName) -> BTreeSet<NetworkFault> {
-        self.lab.as_ref().map(|lab| lab.partial_faults(node.as_str())).unwrap_or_default()
+        self.lab
+            .as_ref()
+            .map(|lab| lab.partial_faults(node.as_str()))
+            .unwrap_or_default()
     }
 
     /// Returns the names of the alarms that a notification has reported and none has ended. Empty outside a lab.
     pub fn notified_alarms(&self) -> BTreeSet<String> {
-        self.webhook.as_ref().map(super::Webhook::open_alarms).unwrap_or_default()
+        self.webhook
+            .as_ref()
+            .map(super::Webhook::open_alarms)
+            .unwrap_or_default()
     }
 
     /// Blocks or unblocks the client port in the packet filter of a node's host.
@@ -49,7 +61,10 @@ impl Cluster {
         let pid = pid.ok_or_else(|| ProcessError::Unknown(ProcessName::Node(node.clone())))?;
         self.files.write_ended_certificate(node)?;
         for (name, ended) in CERTIFICATE {
-            let (ended, name) = (self.files.of(node.as_str()).join(ended), self.files.root().join(name));
+            let (ended, name) = (
+                self.files.of(node.as_str()).join(ended),
+                self.files.root().join(name),
+            );
             lab::bind_for(pid, &ended, &name)?;
         }
         self.ended_certificates.insert(node.clone(), pid);
@@ -63,8 +78,12 @@ impl Cluster {
         }
         for (node, pid) in std::mem::take(&mut self.ended_certificates) {
             if self.pids().of(&ProcessName::Node(node)) == Some(pid) {
-                let files = CERTIFICATE.iter().map(|(name, _)| self.files.root().join(name));
-                files.into_iter().try_for_each(|file| lab::unbind_for(pid, &file))?;
+                let files = CERTIFICATE
+                    .iter()
+                    .map(|(name, _)| self.files.root().join(name));
+                files
+                    .into_iter()
+                    .try_for_each(|file| lab::unbind_for(pid, &file))?;
             }
         }
         Ok(())

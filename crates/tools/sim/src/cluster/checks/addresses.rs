@@ -19,21 +19,35 @@ pub(crate) struct OwnershipChecker {
 
 impl OwnershipChecker {
     pub(crate) fn new(ips: Vec<FloatingIpName>) -> Self {
-        Self { answering: ips.into_iter().map(|ip| (ip, None)).collect(), ..Self::default() }
+        Self {
+            answering: ips.into_iter().map(|ip| (ip, None)).collect(),
+            ..Self::default()
+        }
     }
 
     /// Checks that at most one node answers for an address, and that tokens never decrease. Checking at each
     /// step suffices, because no node begins to answer between steps.
-    pub(crate) fn check(&mut self, nodes: &[Node], now: TrueTime, trace: &mut Trace, oracle: &mut Oracle) {
+    pub(crate) fn check(
+        &mut self,
+        nodes: &[Node],
+        now: TrueTime,
+        trace: &mut Trace,
+        oracle: &mut Oracle,
+    ) {
         for (ip, known) in &mut self.answering {
             let mut answering = None;
             for node in nodes {
-                let Some((token, _)) = node.kernel.answers(ip) else { continue };
+                let Some((token, _)) = node.kernel.answers(ip) else {
+                    continue;
+                };
                 if node.kernel.is_excused() {
                     continue;
                 }
                 if let Some((other, under)) = answering.replace((node.id, token)) {
-                    let detail = format!("{ip}: {other} answers under {under}, {} under {token}", node.id);
+                    let detail = format!(
+                        "{ip}: {other} answers under {under}, {} under {token}",
+                        node.id
+                    );
                     oracle.report(Rule::OneAnswer, now, detail);
                 }
             }

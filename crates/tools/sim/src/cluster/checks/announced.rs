@@ -30,12 +30,28 @@ pub(crate) fn check(
     now: TrueTime,
     oracle: &mut Oracle,
 ) {
-    let WriteRecord { upstream, site, by, wanted, decided, newest, answered } = written;
+    let WriteRecord {
+        upstream,
+        site,
+        by,
+        wanted,
+        decided,
+        newest,
+        answered,
+    } = written;
     if let Some(newest) = newest.filter(|newest| *newest > wanted.token) {
-        let detail = format!("{upstream}: {by} writes under {} after {newest}", wanted.token);
+        let detail = format!(
+            "{upstream}: {by} writes under {} after {newest}",
+            wanted.token
+        );
         oracle.report(Rule::AnnouncedGrows, now, detail);
     }
-    let Some(ip) = spec.first_entrances().find(|ip| ip.address == wanted.address) else { return };
+    let Some(ip) = spec
+        .first_entrances()
+        .find(|ip| ip.address == wanted.address)
+    else {
+        return;
+    };
     if provider.routes(&ip.name) {
         let is_there = |node: NodeId| sight.is_at(node, site);
         if !provider.has_routed(
@@ -43,8 +59,10 @@ pub(crate) fn check(
             decided.saturating_sub(routing_age_max(&spec.timing()) + clock_gap),
             is_there,
         ) {
-            let detail =
-                format!("{upstream} is given {} by {by}, but that address was not routed to {site}", ip.name);
+            let detail = format!(
+                "{upstream} is given {} by {by}, but that address was not routed to {site}",
+                ip.name
+            );
             oracle.report(Rule::AnnouncedFollows, now, detail);
         }
         return;
@@ -60,9 +78,16 @@ pub(crate) fn check(
 }
 
 /// Describes the first instance of these sites whose announced or agreed address is wrong.
-pub(crate) fn misannounced(files: &Files, state: &State, sites: &BTreeSet<SiteName>) -> Option<String> {
+pub(crate) fn misannounced(
+    files: &Files,
+    state: &State,
+    sites: &BTreeSet<SiteName>,
+) -> Option<String> {
     let spec = state.spec.as_ref()?;
-    let mut tended = files.announced().into_iter().filter(|(_, site, _)| sites.contains(site));
+    let mut tended = files
+        .announced()
+        .into_iter()
+        .filter(|(_, site, _)| sites.contains(site));
     tended.find_map(|(upstream, site, address)| {
         let expected = expected(state, spec, &site);
         let agreed = state.announced.get(&upstream).map(|record| record.address);
@@ -77,6 +102,11 @@ pub(crate) fn misannounced(files: &Files, state: &State, sites: &BTreeSet<SiteNa
 fn expected(state: &State, spec: &ClusterSpec, site: &SiteName) -> Option<IpAddr> {
     let site = spec.site(site)?;
     let owned = |ip: &FloatingIpName| state.owner_site(ip) == Some(&site.name);
-    let floating = spec.first_entrances().find(|ip| owned(&ip.name)).map(|ip| ip.address);
-    floating.filter(|_| site.announce == AnnounceMode::Floating).or(site.announced_ip)
+    let floating = spec
+        .first_entrances()
+        .find(|ip| owned(&ip.name))
+        .map(|ip| ip.address);
+    floating
+        .filter(|_| site.announce == AnnounceMode::Floating)
+        .or(site.announced_ip)
 }

@@ -13,8 +13,14 @@ const DRILL_LATE: Duration = Duration::from_secs(5);
 
 /// Describes a drill that is still active after its deadline, if there is one.
 fn overdue(state: &State) -> Option<String> {
-    let drill = state.drill.as_ref().filter(|drill| state.wall.since(drill.until) > DRILL_LATE)?;
-    Some(format!("drill {} should have ended at {}", drill.id, drill.until))
+    let drill = state
+        .drill
+        .as_ref()
+        .filter(|drill| state.wall.since(drill.until) > DRILL_LATE)?;
+    Some(format!(
+        "drill {} should have ended at {}",
+        drill.id, drill.until
+    ))
 }
 
 impl SimulationRun {
@@ -33,12 +39,20 @@ impl SimulationRun {
         }
         let rafts: Vec<_> = self.kept().filter_map(Node::raft).collect();
         let Some(first) = rafts.first().filter(|_| rafts.len() == self.kept().count()) else {
-            return Some(format!("{} of {} nodes run", rafts.len(), self.kept().count()));
+            return Some(format!(
+                "{} of {} nodes run",
+                rafts.len(),
+                self.kept().count()
+            ));
         };
         let state = first.state();
         self.log_problem(&rafts)
             .or_else(|| self.verdict_problem(&state))
-            .or_else(|| self.addresses.all().find_map(|ip| self.address_problem(ip, &state)))
+            .or_else(|| {
+                self.addresses
+                    .all()
+                    .find_map(|ip| self.address_problem(ip, &state))
+            })
             .or_else(|| self.misannounced(&state))
             .or_else(|| self.room_convergence_problem())
             .or_else(|| {
@@ -49,29 +63,47 @@ impl SimulationRun {
     }
 
     fn log_problem(&mut self, rafts: &[Raft]) -> Option<String> {
-        let leaders = rafts.iter().filter(|raft| raft.status().borrow().is_leader).count();
+        let leaders = rafts
+            .iter()
+            .filter(|raft| raft.status().borrow().is_leader)
+            .count();
         if leaders != 1 {
             return Some(format!("{leaders} nodes lead"));
         }
         // Allow one lease of lag, because followers learn of commits later and requests never stop.
         let known_to_all = Executor::now().saturating_sub(nanos(self.plan.spec.timing().lease));
         let expected = self.oracle.reached_by(known_to_all);
-        let revisions: Vec<_> = rafts.iter().map(|raft| (raft.generation(), raft.state().revision)).collect();
+        let revisions: Vec<_> = rafts
+            .iter()
+            .map(|raft| (raft.generation(), raft.state().revision))
+            .collect();
         let is_behind = revisions.iter().any(|revision| *revision < expected);
-        is_behind.then(|| format!("nodes are at {revisions:?}, but {expected:?} was reached one lease ago"))
+        is_behind.then(|| {
+            format!("nodes are at {revisions:?}, but {expected:?} was reached one lease ago")
+        })
     }
 
     fn verdict_problem(&self, state: &State) -> Option<String> {
-        let mut upstreams = self.plan.spec.upstreams.iter().map(|upstream| &upstream.name);
+        let mut upstreams = self
+            .plan
+            .spec
+            .upstreams
+            .iter()
+            .map(|upstream| &upstream.name);
         let misjudged = upstreams.find(|upstream| state.verdict(upstream) != Verdict::Healthy)?;
-        Some(format!("{misjudged} is healthy, but its verdict is {:?}", state.verdict(misjudged)))
+        Some(format!(
+            "{misjudged} is healthy, but its verdict is {:?}",
+            state.verdict(misjudged)
+        ))
     }
 
     fn address_problem(&self, ip: &FloatingIpName, state: &State) -> Option<String> {
         let owner = state.owner(ip).map(|owner| (owner.node, owner.token));
         let answering = self.addresses.answers(ip);
         if owner.is_none() || answering != owner {
-            return Some(format!("{ip} is owned by {owner:?}, but answered for by {answering:?}"));
+            return Some(format!(
+                "{ip} is owned by {owner:?}, but answered for by {answering:?}"
+            ));
         }
         let routing = self.provider.routing(ip)?;
         let call = state.floating_ips[ip].call.as_ref();
@@ -90,15 +122,25 @@ impl SimulationRun {
     /// Describes the state of every node and address, for debugging.
     pub(crate) fn describe(&self) -> String {
         let nodes = self.nodes.iter().map(|node| {
-            let what = node.raft().map(|raft| describe_node(&raft)).or_else(|| node.refusal());
-            format!(" {}: {};", node.id, what.unwrap_or_else(|| "starting".to_owned()))
+            let what = node
+                .raft()
+                .map(|raft| describe_node(&raft))
+                .or_else(|| node.refusal());
+            format!(
+                " {}: {};",
+                node.id,
+                what.unwrap_or_else(|| "starting".to_owned())
+            )
         });
         let addresses = self.addresses.all().map(|ip| {
             let owners = self.nodes.iter().filter_map(Node::raft).map(|raft| {
                 let state = raft.state();
                 let entry = state.floating_ips.get(ip);
                 entry.map(|entry| {
-                    (entry.owner.as_ref().map(|owner| (owner.node, owner.token)), entry.operation.clone())
+                    (
+                        entry.owner.as_ref().map(|owner| (owner.node, owner.token)),
+                        entry.operation.clone(),
+                    )
                 })
             });
             let (owners, answers) = (owners.collect::<Vec<_>>(), self.addresses.answers(ip));
@@ -111,11 +153,22 @@ impl SimulationRun {
 
 fn describe_node(raft: &Raft) -> String {
     let (status, state) = (raft.status().borrow().clone(), raft.state());
-    let formats: Vec<_> = state.nodes.values().map(|recorded| recorded.format_max.0).collect();
+    let formats: Vec<_> = state
+        .nodes
+        .values()
+        .map(|recorded| recorded.format_max.0)
+        .collect();
     let (revision, format, stopped) = (state.revision, state.format.0, &status.stopped);
-    let role = if status.is_leader { "leader" } else { "follower" };
+    let role = if status.is_leader {
+        "leader"
+    } else {
+        "follower"
+    };
     let leads = if status.is_leader {
-        format!(", changing {}, members {:?}", status.is_changing, status.members)
+        format!(
+            ", changing {}, members {:?}",
+            status.is_changing, status.members
+        )
     } else {
         String::new()
     };

@@ -42,23 +42,29 @@ impl Excuses {
         {
             if let (Some(token), Some(from)) = (made.token, &made.from) {
                 let is_attempt = made.evidence.iter().any(|line| line == ATTEMPT);
-                self.moves.entry((made.ip.clone(), token)).or_insert(FaultMove {
-                    from: from.node,
-                    ended_at: now,
-                    is_attempt,
-                });
+                self.moves
+                    .entry((made.ip.clone(), token))
+                    .or_insert(FaultMove {
+                        from: from.node,
+                        ended_at: now,
+                        is_attempt,
+                    });
             }
         }
     }
 
     fn moves_of(&self, ip: &FloatingIpName) -> impl Iterator<Item = &FaultMove> {
-        self.moves.iter().filter(move |((moved, _), _)| moved == ip).map(|(_, made)| made)
+        self.moves
+            .iter()
+            .filter(move |((moved, _), _)| moved == ip)
+            .map(|(_, made)| made)
     }
 
     fn is_in_back_off(&self, ip: &FloatingIpName, node: NodeId) -> bool {
         let losses: Vec<_> = self.moves_of(ip).filter(|made| made.from == node).collect();
-        let ends_at =
-            losses.last().map(|last| last.ended_at + BACK_OFF[losses.len().min(BACK_OFF.len()) - 1]);
+        let ends_at = losses
+            .last()
+            .map(|last| last.ended_at + BACK_OFF[losses.len().min(BACK_OFF.len()) - 1]);
         ends_at.is_some_and(|at| Executor::now() < at)
     }
 }
@@ -71,14 +77,23 @@ impl SimulationRun {
         holder: Option<usize>,
         state: Option<&State>,
     ) -> Excuse {
-        let operation = state.and_then(|state| state.floating_ips.get(&ip.name)?.operation.as_ref());
+        let operation =
+            state.and_then(|state| state.floating_ips.get(&ip.name)?.operation.as_ref());
         let by_operator = state.is_some_and(|state| state.pause.is_some())
             || operation.is_some_and(|it| it.reason.is_manual());
-        let excuse = Excuse { by_operator, ..Excuse::default() };
+        let excuse = Excuse {
+            by_operator,
+            ..Excuse::default()
+        };
         let Some(holder) = holder else { return excuse };
-        let Some(obstacle) = self.nodes[holder].kernel.obstacle().filter(|obstacle| obstacle.silences())
+        let Some(obstacle) = self.nodes[holder]
+            .kernel
+            .obstacle()
+            .filter(|obstacle| obstacle.silences())
         else {
-            self.excuses.served_at.insert((ip.name.clone(), self.nodes[holder].id), Executor::now());
+            self.excuses
+                .served_at
+                .insert((ip.name.clone(), self.nodes[holder].id), Executor::now());
             return excuse;
         };
         Excuse {
@@ -93,10 +108,16 @@ impl SimulationRun {
         if obstacle == Obstacle::NoCarrier {
             return 0;
         }
-        let served_at = self.excuses.served_at.get(&(ip.name.clone(), self.nodes[holder].id));
+        let served_at = self
+            .excuses
+            .served_at
+            .get(&(ip.name.clone(), self.nodes[holder].id));
         let has_traffic = served_at.is_some_and(|at| Executor::now() < at + TRAFFIC_COUNTS);
         let has_used_attempt = self.excuses.moves_of(&ip.name).any(|made| made.is_attempt);
-        if obstacle.needs_observers() && has_used_attempt && (ip.provider.is_routed() || has_traffic) {
+        if obstacle.needs_observers()
+            && has_used_attempt
+            && (ip.provider.is_routed() || has_traffic)
+        {
             return NodeSet::MAX;
         }
         let nodes = self.nodes.iter().take(PLACES_MAX).enumerate();
@@ -108,16 +129,25 @@ impl SimulationRun {
 
     fn visibility(&self, ip: &FloatingIpSpec, holder: usize, obstacle: Obstacle) -> Visibility {
         let has = |wanted: &[Obstacle]| {
-            self.nodes.iter().any(|node| node.kernel.obstacle().is_some_and(|it| wanted.contains(&it)))
+            self.nodes.iter().any(|node| {
+                node.kernel
+                    .obstacle()
+                    .is_some_and(|it| wanted.contains(&it))
+            })
         };
-        let has_target = ip.probe_target.is_some() && !has(&[Obstacle::TargetDead, Obstacle::Unmeasured]);
+        let has_target =
+            ip.probe_target.is_some() && !has(&[Obstacle::TargetDead, Obstacle::Unmeasured]);
         if !obstacle.needs_observers() {
             return Visibility::Located;
         }
-        let observers =
-            (0..self.nodes.len()).filter(|node| self.shows_fault(ip, *node, holder, obstacle)).count();
-        let are_probes_disturbed =
-            has(&[Obstacle::HidesOwnAddress, Obstacle::BansWitness, Obstacle::LossyProbes]);
+        let observers = (0..self.nodes.len())
+            .filter(|node| self.shows_fault(ip, *node, holder, obstacle))
+            .count();
+        let are_probes_disturbed = has(&[
+            Obstacle::HidesOwnAddress,
+            Obstacle::BansWitness,
+            Obstacle::LossyProbes,
+        ]);
         let to_observers = match observers {
             0 => Visibility::Invisible,
             _ if are_probes_disturbed => Visibility::Unlocated,
@@ -125,24 +155,42 @@ impl SimulationRun {
             2.. if !ip.provider.is_routed() => Visibility::Located,
             _ => Visibility::Unlocated,
         };
-        let needs_target = obstacle == Obstacle::GatewayDrops && to_observers != Visibility::Located;
-        if needs_target && has_target { Visibility::ByTarget } else { to_observers }
+        let needs_target =
+            obstacle == Obstacle::GatewayDrops && to_observers != Visibility::Located;
+        if needs_target && has_target {
+            Visibility::ByTarget
+        } else {
+            to_observers
+        }
     }
 
     /// Whether a node's probes of the address fail for the holder's obstacle, and count.
-    fn shows_fault(&self, ip: &FloatingIpSpec, place: usize, holder: usize, obstacle: Obstacle) -> bool {
-        let (node, holder_id, nodes) = (&self.nodes[place], self.nodes[holder].id, &self.plan.spec.nodes);
+    fn shows_fault(
+        &self,
+        ip: &FloatingIpSpec,
+        place: usize,
+        holder: usize,
+        obstacle: Obstacle,
+    ) -> bool {
+        let (node, holder_id, nodes) = (
+            &self.nodes[place],
+            self.nodes[holder].id,
+            &self.plan.spec.nodes,
+        );
         let is_cut = |from, to| self.net.is_cut(from, to) || self.net.is_refused(from, to);
         let works = place != holder
             && self.is_within_timings(place)
             && node.kernel.obstacle() != Some(Obstacle::NoCarrier)
             && !is_cut(node.id, holder_id)
             && !is_cut(holder_id, node.id);
-        let Some(running) = node.running().filter(|_| works) else { return false };
+        let Some(running) = node.running().filter(|_| works) else {
+            return false;
+        };
         // A firewall may never have admitted this observer.
         let ports = running.prober.ports(&ip.name).states;
         let has_reached = |port: Option<&u16>| {
-            port.and_then(|port| ports.get(port)).is_some_and(|it| *it != PathQuality::Unreached)
+            port.and_then(|port| ports.get(port))
+                .is_some_and(|it| *it != PathQuality::Unreached)
         };
         let is_far = self.sight.is_far(node.id);
         let can_probe = is_far || !ip.provider.is_routed();

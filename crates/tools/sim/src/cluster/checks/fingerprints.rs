@@ -18,7 +18,10 @@ impl Fingerprints {
         if let Some((_, hash)) = self.0.iter().find(|(recent, _)| recent == state) {
             return *hash;
         }
-        let timeless = State { wall: WallTime::default(), ..State::clone(state) };
+        let timeless = State {
+            wall: WallTime::default(),
+            ..State::clone(state)
+        };
         let hash = xxh64(&encoding::encode_state(&timeless), 0);
         self.0.truncate(RECENT_MAX - 1);
         self.0.push_front((Arc::clone(state), hash));
@@ -35,7 +38,19 @@ mod tests {
     fn the_hash_covers_content_but_not_the_clock() {
         let mut fingerprints = Fingerprints::default();
         let first = fingerprints.of(&Arc::default());
-        assert_eq!(fingerprints.of(&Arc::new(State { wall: WallTime(7), ..State::default() })), first);
-        assert_ne!(fingerprints.of(&Arc::new(State { moves: Epoch(7), ..State::default() })), first);
+        assert_eq!(
+            fingerprints.of(&Arc::new(State {
+                wall: WallTime(7),
+                ..State::default()
+            })),
+            first
+        );
+        assert_ne!(
+            fingerprints.of(&Arc::new(State {
+                moves: Epoch(7),
+                ..State::default()
+            })),
+            first
+        );
     }
 }

@@ -39,14 +39,26 @@ impl SimulationRun {
     /// Returns the index of the node that clients reach at an address.
     pub(crate) fn reached_node(&self, ip: &FloatingIpName) -> Option<usize> {
         let (holder, _) = self.addresses.answers(ip)?;
-        let is_routed_there = self.provider.routing(ip).is_none_or(|routing| routing.to == Some(holder));
-        self.nodes.iter().position(|node| node.id == holder).filter(|_| is_routed_there)
+        let is_routed_there = self
+            .provider
+            .routing(ip)
+            .is_none_or(|routing| routing.to == Some(holder));
+        self.nodes
+            .iter()
+            .position(|node| node.id == holder)
+            .filter(|_| is_routed_there)
     }
 
     pub(crate) fn is_served(&self, ip: &FloatingIpName) -> bool {
         let fails = |obstacle: Obstacle| obstacle.silences() || obstacle == Obstacle::BlackHole;
-        self.reached_node(ip).is_some_and(|node| !self.nodes[node].kernel.obstacle().is_some_and(fails))
-            && self.plan.spec.upstreams.iter().any(|upstream| self.sight.is_healthy(&upstream.name))
+        self.reached_node(ip)
+            .is_some_and(|node| !self.nodes[node].kernel.obstacle().is_some_and(fails))
+            && self
+                .plan
+                .spec
+                .upstreams
+                .iter()
+                .any(|upstream| self.sight.is_healthy(&upstream.name))
     }
 
     /// Checks the leaders' headlines against what clients get.
@@ -58,7 +70,10 @@ impl SimulationRun {
                 .nodes
                 .iter()
                 .any(|node| node.kernel.is_excused() && node.kernel.answers(&ip.name).is_some());
-            if is_hidden || self.is_served(&ip.name) || !self.headlines.served.contains_key(&ip.name) {
+            if is_hidden
+                || self.is_served(&ip.name)
+                || !self.headlines.served.contains_key(&ip.name)
+            {
                 self.headlines.served.insert(ip.name.clone(), now);
             }
         }
@@ -70,7 +85,10 @@ impl SimulationRun {
         let is_watched = matches!(self.plan.lasting, Some(ClusterFault::Partial(_)));
         if oldest < now
             || !is_watched
-            || self.nodes.iter().any(|node| node.kernel.obstacle().is_some_and(Obstacle::is_load))
+            || self
+                .nodes
+                .iter()
+                .any(|node| node.kernel.obstacle().is_some_and(Obstacle::is_load))
         {
             self.headlines.affected_at = now;
         }
@@ -86,7 +104,10 @@ impl SimulationRun {
             if asked_at >= self.headlines.affected_at + OUTDATED_MAX
                 && view.0.headline.severity() == Severity::Critical
             {
-                let detail = format!("the headline is critical, and all clients are served: {:?}", view.0);
+                let detail = format!(
+                    "the headline is critical, and all clients are served: {:?}",
+                    view.0
+                );
                 self.oracle.report(Rule::HeadlineIsTrue, now, detail);
             }
             self.headlines.newest = Some(view);
@@ -103,20 +124,33 @@ impl SimulationRun {
     fn ask_leaders(&mut self) {
         let now = Executor::now();
         self.headlines.asked_at = now;
-        for node in
-            (0..self.nodes.len()).filter(|node| self.is_within_timings(*node)).map(|node| &self.nodes[node])
+        for node in (0..self.nodes.len())
+            .filter(|node| self.is_within_timings(*node))
+            .map(|node| &self.nodes[node])
         {
-            let (Some(process), Some(running)) = (node.process, node.running()) else { continue };
+            let (Some(process), Some(running)) = (node.process, node.running()) else {
+                continue;
+            };
             let responses = Arc::clone(&self.headlines.responses);
             drop(spawn(process, async move {
                 let state = running.context.raft.state();
                 let look = move |controller: &Controller| {
                     Some((
-                        controller.summary(SimRuntime::boot_now(), SimRuntime::wall_now(), &state)?,
+                        controller.summary(
+                            SimRuntime::boot_now(),
+                            SimRuntime::wall_now(),
+                            &state,
+                        )?,
                         controller.alarms(),
                     ))
                 };
-                let view = running.context.controller_task.inspect(look).await.ok().flatten();
+                let view = running
+                    .context
+                    .controller_task
+                    .inspect(look)
+                    .await
+                    .ok()
+                    .flatten();
                 responses.lock().extend(view.map(|view| (now, view)));
             }));
         }
@@ -127,7 +161,8 @@ impl SimulationRun {
         let age = nanos((4 * self.plan.spec.timing().lease).max(Duration::from_secs(4)));
         (0..4).find_map(|_| {
             self.run_with_requests(self.headlines.elected.1 + age);
-            self.leader_view().filter(|_| Executor::now() >= self.headlines.elected.1 + age)
+            self.leader_view()
+                .filter(|_| Executor::now() >= self.headlines.elected.1 + age)
         })
     }
 
@@ -140,6 +175,7 @@ impl SimulationRun {
 
     #[cfg(test)]
     pub(crate) fn headline_severity(&mut self) -> Option<Severity> {
-        self.leader_view().map(|(summary, _)| summary.headline.severity())
+        self.leader_view()
+            .map(|(summary, _)| summary.headline.severity())
     }
 }

@@ -169,10 +169,17 @@ impl LivenessChecker {
     /// Creates a checker for all addresses of a run, except those whose provider fails at random.
     pub(crate) fn of(plan: &Plan) -> Self {
         let spec = &plan.spec;
-        let ips = spec.floating_ips.iter().filter(|ip| !ip.provider.is_routed() || plan.behaviour.is_calm());
+        let ips = spec
+            .floating_ips
+            .iter()
+            .filter(|ip| !ip.provider.is_routed() || plan.behaviour.is_calm());
         let addresses = ips.map(|ip| {
             let owners: Vec<_> = spec.candidates(ip).map(|node| node.id).collect();
-            let places = spec.nodes.iter().enumerate().filter(|(_, node)| owners.contains(&node.id));
+            let places = spec
+                .nodes
+                .iter()
+                .enumerate()
+                .filter(|(_, node)| owners.contains(&node.id));
             let places = places.fold(0, |places, (place, _)| places | 1 << place);
             (ip.name.clone(), places, ip.provider.is_routed())
         });
@@ -187,10 +194,16 @@ impl LivenessChecker {
         nodes: usize,
         addresses: impl IntoIterator<Item = (FloatingIpName, NodeSet, bool)>,
     ) -> Self {
-        let majorities =
-            (1..1 << nodes).filter(|places: &NodeSet| places.count_ones() as usize == nodes / 2 + 1);
-        let group = |quorum, candidate| Group { quorum, candidate, is_well: false, since: 0 };
-        let groups = majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
+        let majorities = (1..1 << nodes)
+            .filter(|places: &NodeSet| places.count_ones() as usize == nodes / 2 + 1);
+        let group = |quorum, candidate| Group {
+            quorum,
+            candidate,
+            is_well: false,
+            since: 0,
+        };
+        let groups =
+            majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
         let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
             (
                 ip,
@@ -223,16 +236,35 @@ impl LivenessChecker {
 
     /// Returns the longest downtime that the rule allows. `is_running` means that the owner runs but clients cannot reach it.
     pub(crate) fn longest(&self, is_running: bool) -> TrueTime {
-        let Limits { takeover, detection, unlocated, attempt, provider, .. } = self.limits;
+        let Limits {
+            takeover,
+            detection,
+            unlocated,
+            attempt,
+            provider,
+            ..
+        } = self.limits;
         let routed = self.addresses.values().any(|address| address.is_routed);
-        let detection = if routed { unlocated + detection } else { detection };
-        let more = if is_running { detection + 3 * attempt } else { 0 };
+        let detection = if routed {
+            unlocated + detection
+        } else {
+            detection
+        };
+        let more = if is_running {
+            detection + 3 * attempt
+        } else {
+            0
+        };
         takeover + more + if routed { provider } else { 0 }
     }
 
     /// Returns the time that the rule adds if a provider routes an address.
     pub(crate) fn provider_time(&self) -> TrueTime {
-        if self.addresses.values().any(|address| address.is_routed) { self.limits.provider } else { 0 }
+        if self.addresses.values().any(|address| address.is_routed) {
+            self.limits.provider
+        } else {
+            0
+        }
     }
 
     /// Ignores downtime before this time, because an operator has aborted a move or deposed the leader.
@@ -268,7 +300,9 @@ impl LivenessChecker {
         now: TrueTime,
         oracle: &mut Oracle,
     ) {
-        let Some(address) = self.addresses.get_mut(ip) else { return };
+        let Some(address) = self.addresses.get_mut(ip) else {
+            return;
+        };
         address.holder = members(holders).next().or(address.holder);
         members(excuse.waiting).for_each(|place| address.waited[place] = now);
         if address.visibility.0 != excuse.visibility {
@@ -287,22 +321,34 @@ impl LivenessChecker {
         }
         let address = address.clone();
         let unserved_since = address.answered.max(self.excused);
-        let routed = if address.is_routed { self.limits.provider } else { 0 };
-        let unserved_since =
-            if address.is_routed { unserved_since.max(self.provider_failed) } else { unserved_since };
+        let routed = if address.is_routed {
+            self.limits.provider
+        } else {
+            0
+        };
+        let unserved_since = if address.is_routed {
+            unserved_since.max(self.provider_failed)
+        } else {
+            unserved_since
+        };
         if now.saturating_sub(unserved_since) <= self.limits.takeover + routed {
             return;
         }
         self.judged += 1;
         let may_own = |group: &&Group| address.candidates >> group.candidate & 1 == 1;
-        let candidates = self.groups.iter().filter(may_own).filter(|group| group.is_well);
+        let candidates = self
+            .groups
+            .iter()
+            .filter(may_own)
+            .filter(|group| group.is_well);
         let available_since = |group: &Group| group.since.max(address.waited[group.candidate]);
         let longest = candidates
             .filter(|group| applied >> group.candidate & 1 == 1)
             .min_by_key(|group| available_since(group));
         let Some(group) = longest else { return };
         let since = unserved_since.max(available_since(group));
-        let allowed = self.limits.takeover + routed + self.more_time(&address, group.candidate, since);
+        let allowed =
+            self.limits.takeover + routed + self.more_time(&address, group.candidate, since);
         if now.saturating_sub(since) <= allowed {
             return;
         }
@@ -324,8 +370,16 @@ impl LivenessChecker {
             .filter(|place| *place != candidate && Some(*place) != holder)
             .filter(was_unable)
             .count() as u64;
-        let detection = if holder.as_ref().is_some_and(was_unable) { self.limits.detection } else { 0 };
-        let provider = if address.is_routed { self.limits.provider } else { 0 };
+        let detection = if holder.as_ref().is_some_and(was_unable) {
+            self.limits.detection
+        } else {
+            0
+        };
+        let provider = if address.is_routed {
+            self.limits.provider
+        } else {
+            0
+        };
         detection + (self.limits.attempt + provider) * tried
     }
 }
@@ -391,17 +445,33 @@ mod tests {
     #[test]
     fn downtime_violates_the_rule_with_a_healthy_majority() {
         let limits = Limits::of(&Timing::of(Profile::Lan));
-        assert!((1_600 * MS..1_700 * MS).contains(&limits.takeover), "{}", limits.takeover);
+        assert!(
+            (1_600 * MS..1_700 * MS).contains(&limits.takeover),
+            "{}",
+            limits.takeover
+        );
         let after = broken_after(&mut liveness(), well(), 0).unwrap();
         assert!(after.abs_diff(limits.takeover) <= MS, "{after}");
 
         // Two of five nodes are not a majority.
-        let two = Condition { running: 0b00011, well: 0b00011, ..well() };
+        let two = Condition {
+            running: 0b00011,
+            well: 0b00011,
+            ..well()
+        };
         assert_eq!(broken_after(&mut liveness(), two, 0), None);
-        let three = Condition { running: 0b10011, well: 0b10011, ..well() };
+        let three = Condition {
+            running: 0b10011,
+            well: 0b10011,
+            ..well()
+        };
         assert!(broken_after(&mut liveness(), three, 0).is_some());
         // The witness and unreachable hosts are not candidates.
-        let none = Condition { able: 0, serving: 0, ..well() };
+        let none = Condition {
+            able: 0,
+            serving: 0,
+            ..well()
+        };
         assert_eq!(broken_after(&mut liveness(), none, 0b00001), None);
     }
 
@@ -413,7 +483,10 @@ mod tests {
         for place in 2..5 {
             (bridged.hears[place], bridged.apart[place]) = (0b11100, 0b00011);
         }
-        assert!(broken_after(&mut liveness(), bridged, 0).is_some(), "two parts, of which one is a majority");
+        assert!(
+            broken_after(&mut liveness(), bridged, 0).is_some(),
+            "two parts, of which one is a majority"
+        );
         (bridged.hears[1], bridged.apart[1]) = (0b00101, 0b11000);
         (bridged.hears[2], bridged.apart[2]) = (0b11110, 0b00001);
         assert_eq!(broken_after(&mut liveness(), bridged, 0), None);
@@ -421,32 +494,67 @@ mod tests {
 
     #[test]
     fn an_unreachable_owner_gets_extra_time() {
-        let unreached = Condition { able: 0b01110, serving: 0b01110, ..well() };
+        let unreached = Condition {
+            able: 0b01110,
+            serving: 0b01110,
+            ..well()
+        };
         let limits = Limits::of(&Timing::of(Profile::Lan));
         let after = broken_after(&mut liveness(), unreached, 0b00001).unwrap();
-        assert!(after.abs_diff(limits.takeover + limits.detection) <= MS, "{after}");
+        assert!(
+            after.abs_diff(limits.takeover + limits.detection) <= MS,
+            "{after}"
+        );
     }
 
     #[test]
     fn each_excuse_ends_with_its_reason() {
-        let unreached = Condition { able: 0b01110, serving: 0b01110, ..well() };
+        let unreached = Condition {
+            able: 0b01110,
+            serving: 0b01110,
+            ..well()
+        };
         let limits = Limits::of(&Timing::of(Profile::Lan));
         let delay = |excuse: Excuse, lasts: TrueTime| {
-            let excuse = |time| if time <= lasts { excuse } else { Excuse::default() };
+            let excuse = |time| {
+                if time <= lasts {
+                    excuse
+                } else {
+                    Excuse::default()
+                }
+            };
             let after = broken_despite(&mut liveness(), unreached, 0b00001, excuse)?;
             Some((after - limits.takeover - limits.detection + 500 * MS) / (1_000 * MS))
         };
-        let with = |visibility| Excuse { visibility, ..Excuse::default() };
-        let (paused, waiting) = (Excuse { by_operator: true, ..Excuse::default() }, |waiting| Excuse {
-            waiting,
+        let with = |visibility| Excuse {
+            visibility,
             ..Excuse::default()
-        });
-        for excuse in [paused, with(Visibility::Unlocated), with(Visibility::Invisible), waiting(0b01110)] {
+        };
+        let (paused, waiting) = (
+            Excuse {
+                by_operator: true,
+                ..Excuse::default()
+            },
+            |waiting| Excuse {
+                waiting,
+                ..Excuse::default()
+            },
+        );
+        for excuse in [
+            paused,
+            with(Visibility::Unlocated),
+            with(Visibility::Invisible),
+            waiting(0b01110),
+        ] {
             assert_eq!(delay(excuse, 7_000 * MS), Some(7), "{excuse:?}");
         }
         assert_eq!(delay(with(Visibility::ByTarget), TrueTime::MAX), Some(4));
         assert_eq!(delay(with(Visibility::Unlocated), TrueTime::MAX), Some(60));
-        assert_eq!(delay(waiting(0b00110), TrueTime::MAX), Some(0), "another candidate need not wait");
+        assert_eq!(
+            delay(waiting(0b00110), TrueTime::MAX),
+            Some(0),
+            "another candidate need not wait"
+        );
     }
 
     #[test]

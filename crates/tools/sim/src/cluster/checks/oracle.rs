@@ -10,7 +10,9 @@ use crate::violation::{Rule, Violation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use twinsite_model::state::FloatingIpState;
-use twinsite_model::{FloatingIpName, Generation, NodeId, Pin, RequestId, Revision, RoomKey, State, Token};
+use twinsite_model::{
+    FloatingIpName, Generation, NodeId, Pin, RequestId, Revision, RoomKey, State, Token,
+};
 
 /// The last observed state of a node.
 struct NodeObservation {
@@ -65,26 +67,44 @@ impl Oracle {
     }
 
     pub(crate) fn report(&mut self, rule: Rule, now: TrueTime, detail: String) {
-        self.violation.get_or_insert(Violation { rule, at_seconds: now as f64 / 1e9, detail });
+        self.violation.get_or_insert(Violation {
+            rule,
+            at_seconds: now as f64 / 1e9,
+            detail,
+        });
     }
 
     /// Forgets who led in which term, because another founding uses the terms again.
     pub(crate) fn forget_leaders(&mut self) {
-        self.eras.values_mut().for_each(|history| history.leaders.clear());
+        self.eras
+            .values_mut()
+            .for_each(|history| history.leaders.clear());
     }
 
     /// Returns the newest revision that was acknowledged to a client.
     pub(crate) fn acknowledged(&self) -> (Generation, Revision) {
-        let newest = self.eras.iter().rev().find_map(|(generation, generation_history)| {
-            generation_history.acknowledged.last_key_value().map(|(revision, _)| (*generation, *revision))
-        });
+        let newest = self
+            .eras
+            .iter()
+            .rev()
+            .find_map(|(generation, generation_history)| {
+                generation_history
+                    .acknowledged
+                    .last_key_value()
+                    .map(|(revision, _)| (*generation, *revision))
+            });
         newest.unwrap_or_default()
     }
 
     /// Returns the newest revision that any node had by then. Discards older records, because callers never
     /// ask for earlier times.
     pub(crate) fn reached_by(&mut self, then: TrueTime) -> (Generation, Revision) {
-        let newest = self.reached.iter().rev().find(|(_, at)| **at <= then).map(|(revision, _)| *revision);
+        let newest = self
+            .reached
+            .iter()
+            .rev()
+            .find(|(_, at)| **at <= then)
+            .map(|(revision, _)| *revision);
         let newest = newest.unwrap_or_default();
         self.reached.retain(|revision, _| *revision >= newest);
         newest
@@ -98,8 +118,14 @@ impl Oracle {
         trace: &mut Trace,
     ) {
         for node in nodes {
-            let Some((generation, leads, term, state)) = node.peek(seen) else { continue };
-            if self.seen.get(&node.id).is_some_and(|seen| seen.incarnation != node.incarnations) {
+            let Some((generation, leads, term, state)) = node.peek(seen) else {
+                continue;
+            };
+            if self
+                .seen
+                .get(&node.id)
+                .is_some_and(|seen| seen.incarnation != node.incarnations)
+            {
                 self.seen.remove(&node.id);
             }
             self.check_node(node, generation, leads.then_some(term), state, now, trace);
@@ -126,7 +152,11 @@ impl Oracle {
             self.elections += u64::from(!leaders.contains_key(&term));
             let first = *leaders.entry(term).or_insert(id);
             if first != id {
-                self.report(Rule::OneLeader, now, format!("{first} and {id} lead in term {term}"));
+                self.report(
+                    Rule::OneLeader,
+                    now,
+                    format!("{first} and {id} lead in term {term}"),
+                );
             }
         }
         let before = self.seen.get(&id);
@@ -141,7 +171,14 @@ impl Oracle {
             }
             self.moved(id, generation, was, &state, now, trace);
         }
-        self.seen.insert(id, NodeObservation { incarnation, state, leads });
+        self.seen.insert(
+            id,
+            NodeObservation {
+                incarnation,
+                state,
+                leads,
+            },
+        );
     }
 
     fn moved(
@@ -155,7 +192,11 @@ impl Oracle {
     ) {
         let revision = state.revision;
         if let Some(was) = was.filter(|was| revision < *was) {
-            self.report(Rule::SameState, now, format!("{id} went back from {was} to {revision}"));
+            self.report(
+                Rule::SameState,
+                now,
+                format!("{id} went back from {was} to {revision}"),
+            );
         }
         self.reached.entry((generation, revision)).or_insert(now);
         self.agreed.note(state);
@@ -163,23 +204,35 @@ impl Oracle {
         self.recorded.extend(state.nodes.keys());
         let print = self.fingerprints.of(state);
         trace.mix(&[now, id.0, revision.0, print]);
-        let newest = state.requests.back().filter(|(_, at)| *at == revision).map(|(request, _)| request);
+        let newest = state
+            .requests
+            .back()
+            .filter(|(_, at)| *at == revision)
+            .map(|(request, _)| request);
         let generation_history = self.eras.entry(generation).or_default();
         if !generation_history.history.contains_key(&revision) {
-            self.changed_during_a_call +=
-                state.floating_ips.values().filter(|ip| overtaken(ip)).count() as u64;
+            self.changed_during_a_call += state
+                .floating_ips
+                .values()
+                .filter(|ip| overtaken(ip))
+                .count() as u64;
         }
-        let (known, request) =
-            generation_history.history.entry(revision).or_insert_with(|| (print, newest.cloned())).clone();
+        let (known, request) = generation_history
+            .history
+            .entry(revision)
+            .or_insert_with(|| (print, newest.cloned()))
+            .clone();
         let acknowledged = generation_history.acknowledged.get(&revision).cloned();
         if known != print {
-            let detail = format!("the state of {id} at {revision} differs from the state seen there before");
+            let detail =
+                format!("the state of {id} at {revision} differs from the state seen there before");
             self.report(Rule::SameState, now, detail);
         }
         if let Some(acknowledged) = acknowledged
             && request.as_ref() != Some(&acknowledged)
         {
-            let detail = format!("{revision} was acknowledged for {acknowledged:?}, but holds {request:?}");
+            let detail =
+                format!("{revision} was acknowledged for {acknowledged:?}, but holds {request:?}");
             self.report(Rule::Acknowledged, now, detail);
         }
     }
@@ -193,12 +246,18 @@ impl Oracle {
         now: TrueTime,
     ) {
         let generation_history = self.eras.entry(generation).or_default();
-        let known = generation_history.history.get(&revision).map(|(_, known)| known.clone());
-        generation_history.acknowledged.insert(revision, request.clone());
+        let known = generation_history
+            .history
+            .get(&revision)
+            .map(|(_, known)| known.clone());
+        generation_history
+            .acknowledged
+            .insert(revision, request.clone());
         if let Some(known) = known
             && known.as_ref() != Some(&request)
         {
-            let detail = format!("{revision} was acknowledged for {request:?}, but holds {known:?}");
+            let detail =
+                format!("{revision} was acknowledged for {request:?}, but holds {known:?}");
             self.report(Rule::Acknowledged, now, detail);
         }
     }
@@ -220,7 +279,9 @@ impl Oracle {
 
 /// Whether the new owner of this revision finds a pending provider call under an older token.
 fn overtaken(ip: &FloatingIpState) -> bool {
-    let (Some(owner), Some(call)) = (&ip.owner, &ip.call) else { return false };
+    let (Some(owner), Some(call)) = (&ip.owner, &ip.call) else {
+        return false;
+    };
     call.token < owner.token && !call.recalled
 }
 
@@ -228,7 +289,12 @@ fn overtaken(ip: &FloatingIpState) -> bool {
 fn seen(raft: &Raft) -> (Generation, bool, u64, Arc<State>) {
     let status = raft.status();
     let status = status.borrow();
-    (raft.generation(), status.is_leader, status.term, raft.state())
+    (
+        raft.generation(),
+        status.is_leader,
+        status.term,
+        raft.state(),
+    )
 }
 
 /// Describes a room that was placed under a stale token, if there is one.
@@ -239,15 +305,25 @@ fn stale_pin(before: &State, after: &State) -> Option<String> {
         let known = before.sessions.pins.get(room);
         known.is_some_and(|known| (&known.upstream, known.token) == (&pin.upstream, pin.token))
     };
-    let placed = after.sessions.pins.iter().filter(|(room, pin)| !stays(room, pin));
-    let stale = placed.map(|(_, pin)| pin.token).find(|token| *token < reached)?;
-    Some(format!("a room was placed under {stale} after {reached} had been reached"))
+    let placed = after
+        .sessions
+        .pins
+        .iter()
+        .filter(|(room, pin)| !stays(room, pin));
+    let stale = placed
+        .map(|(_, pin)| pin.token)
+        .find(|token| *token < reached)?;
+    Some(format!(
+        "a room was placed under {stale} after {reached} had been reached"
+    ))
 }
 
 /// Traces each step of a move, as a leader applies it.
 fn trace_moves(before: &State, after: &State, now: TrueTime, trace: &mut Trace) {
     let step = |ip: &FloatingIpState| {
-        ip.operation.as_ref().map(|moving| (moving.reason, moving.target, moving.current()))
+        ip.operation
+            .as_ref()
+            .map(|moving| (moving.reason, moving.target, moving.current()))
     };
     for (name, ip) in &after.floating_ips {
         if before.floating_ips.get(name).and_then(step) != step(ip) {
@@ -278,7 +354,9 @@ impl OwnerHistory {
     pub(crate) fn note(&mut self, state: &State) {
         self.0.entry(state.session_token()).or_insert_with(|| {
             let entries = state.floating_ips.iter();
-            entries.filter_map(|(ip, entry)| Some((ip.clone(), entry.owner.as_ref()?.token))).collect()
+            entries
+                .filter_map(|(ip, entry)| Some((ip.clone(), entry.owner.as_ref()?.token)))
+                .collect()
         });
     }
 

@@ -44,7 +44,10 @@ pub(crate) struct QuorumLossTracker {
 
 impl QuorumLossTracker {
     pub(crate) fn watch(view: watch::Receiver<ClusterView>) -> Self {
-        let gone = Self { since: Arc::default(), view };
+        let gone = Self {
+            since: Arc::default(),
+            view,
+        };
         gone.see();
         gone
     }

@@ -34,7 +34,10 @@ struct WatchRecords {
 impl Watches {
     /// Returns watches without a history.
     pub(crate) fn without_records() -> Self {
-        Self(Arc::new(Mutex::new(WatchRecords { is_off: true, ..WatchRecords::default() })))
+        Self(Arc::new(Mutex::new(WatchRecords {
+            is_off: true,
+            ..WatchRecords::default()
+        })))
     }
 
     fn records(&self) -> MutexGuard<'_, WatchRecords> {
@@ -47,7 +50,9 @@ impl Watches {
         let mut passed = 0_u64;
         while !self.records().is_off {
             let (state, mut changes) = raft.subscribe();
-            let mut stretch = self.records().begin(node, raft.generation(), state.revision);
+            let mut stretch = self
+                .records()
+                .begin(node, raft.generation(), state.revision);
             while let Ok(change) = changes.next().await {
                 passed += 1;
                 if misses && passed.is_multiple_of(100) {
@@ -55,7 +60,11 @@ impl Watches {
                 }
                 let mut seen = self.records();
                 if change.skipped {
-                    let moves = change.state.floating_ips.values().any(|ip| ip.operation.is_some());
+                    let moves = change
+                        .state
+                        .floating_ips
+                        .values()
+                        .any(|ip| ip.operation.is_some());
                     seen.snapshots += 1;
                     seen.snapshots_in_a_move += u64::from(moves);
                     stretch = seen.begin(node, raft.generation(), change.revision);
@@ -88,28 +97,44 @@ impl Watches {
     pub(crate) fn verdict(&self) -> Option<String> {
         let seen = self.records();
         let missed = |stretch: &WatchSession| {
-            let generation_history = (stretch.generation, stretch.from)..=(stretch.generation, stretch.last);
-            let all = seen.events.range(generation_history).map(|((_, revision), _)| *revision);
-            let missed =
-                all.filter(|revision| *revision > stretch.from).find(|all| !stretch.seen.contains(all))?;
+            let generation_history =
+                (stretch.generation, stretch.from)..=(stretch.generation, stretch.last);
+            let all = seen
+                .events
+                .range(generation_history)
+                .map(|((_, revision), _)| *revision);
+            let missed = all
+                .filter(|revision| *revision > stretch.from)
+                .find(|all| !stretch.seen.contains(all))?;
             Some(format!(
                 "a watcher of {} from {} to {} missed {missed}",
                 stretch.node, stretch.from, stretch.last
             ))
         };
-        seen.wrong.clone().or_else(|| seen.stretches.iter().find_map(missed))
+        seen.wrong
+            .clone()
+            .or_else(|| seen.stretches.iter().find_map(missed))
     }
 }
 
 impl WatchRecords {
     fn begin(&mut self, node: NodeId, generation: Generation, from: Revision) -> usize {
-        self.stretches.push(WatchSession { node, generation, from, seen: BTreeSet::new(), last: from });
+        self.stretches.push(WatchSession {
+            node,
+            generation,
+            from,
+            seen: BTreeSet::new(),
+            last: from,
+        });
         self.stretches.len() - 1
     }
 
     fn note(&mut self, stretch: usize, revision: Revision, events: &[Event]) {
         let generation = self.stretches[stretch].generation;
-        let known = self.events.entry((generation, revision)).or_insert_with(|| events.to_vec());
+        let known = self
+            .events
+            .entry((generation, revision))
+            .or_insert_with(|| events.to_vec());
         let other = known.as_slice() != events;
         let stretch = &mut self.stretches[stretch];
         if other {
@@ -119,7 +144,10 @@ impl WatchRecords {
             ));
         }
         if revision <= stretch.last {
-            self.wrong = Some(format!("{} reports {revision} after {}", stretch.node, stretch.last));
+            self.wrong = Some(format!(
+                "{} reports {revision} after {}",
+                stretch.node, stretch.last
+            ));
         }
         stretch.last = revision;
         stretch.seen.insert(revision);

@@ -20,10 +20,16 @@ impl SimulationRun {
     /// run, and never during a membership change. An operator who has just replaced a machine would know
     /// which of the two is the member.
     pub(super) fn disaster(&mut self) {
-        let survivors: Vec<_> = (0..self.nodes.len()).filter(|node| self.could_survive(*node)).collect();
+        let survivors: Vec<_> = (0..self.nodes.len())
+            .filter(|node| self.could_survive(*node))
+            .collect();
         let damaged = self.nodes.iter().any(|node| node.disk.is_damaged());
         let damaged = damaged || self.has_restarted_founding;
-        if damaged || !self.disaster.lost.is_empty() || self.replacement.is_some() || survivors.is_empty() {
+        if damaged
+            || !self.disaster.lost.is_empty()
+            || self.replacement.is_some()
+            || survivors.is_empty()
+        {
             return;
         }
         let survivor = survivors[self.random.usize(..survivors.len())];
@@ -31,25 +37,43 @@ impl SimulationRun {
         for node in 0..self.nodes.len() {
             self.power_off(node);
         }
-        let lost: BTreeSet<_> = (0..self.nodes.len()).filter(|node| *node != survivor).collect();
+        let lost: BTreeSet<_> = (0..self.nodes.len())
+            .filter(|node| *node != survivor)
+            .collect();
         let named = lost.iter().map(|node| {
             let id = self.nodes[*node].id;
-            LostNode { id, name: format!("node-{id}") }
+            LostNode {
+                id,
+                name: format!("node-{id}"),
+            }
         });
-        let note = RecoveryNote { generation: Generation(2), lost: named.collect(), attested: true };
+        let note = RecoveryNote {
+            generation: Generation(2),
+            lost: named.collect(),
+            attested: true,
+        };
         let back = lost.iter().copied().nth(self.random.usize(..lost.len()));
-        self.disaster = Disaster { lost, returns: None, recovering: Some(survivor), note: None };
+        self.disaster = Disaster {
+            lost,
+            returns: None,
+            recovering: Some(survivor),
+            note: None,
+        };
         self.undo_later(survivor, FaultRepair::StartRedis, RESTART_MAX);
         // The operator frees disk space before recovering a node.
         let health = self.plan.disk;
-        self.nodes[survivor].disk.set_health(|present| *present = health);
+        self.nodes[survivor]
+            .disk
+            .set_health(|present| *present = health);
         let decided = Duration::from_nanos(self.around(DECIDED_TIMEOUT / 2));
         let (disk, id) = (self.nodes[survivor].disk.clone(), self.nodes[survivor].id);
         let heard = Arc::clone(&self.heard);
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(decided).await;
-            let recovered =
-                recover_disk(&disk, id, note.generation).await.map(drop).map_err(|error| error.to_string());
+            let recovered = recover_disk(&disk, id, note.generation)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string());
             let what = RequestOutcome::Recovered(recovered.map(|()| (survivor, note, back)));
             heard.lock().push(what);
         }));
@@ -67,7 +91,10 @@ impl SimulationRun {
     }
 
     /// Restarts the survivor after its disk was rewritten.
-    pub(crate) fn recovered(&mut self, (survivor, note, back): (usize, RecoveryNote, Option<usize>)) {
+    pub(crate) fn recovered(
+        &mut self,
+        (survivor, note, back): (usize, RecoveryNote, Option<usize>),
+    ) {
         let id = self.nodes[survivor].id;
         self.note(|| format!("{id} continues alone in generation {}", note.generation));
         self.disaster.recovering = None;
@@ -75,7 +102,9 @@ impl SimulationRun {
         self.disaster.returns = back;
         self.start(survivor);
         // The host's services stayed down during the disk recovery.
-        self.managed.iter_mut().for_each(|managed| managed.start(survivor));
+        self.managed
+            .iter_mut()
+            .for_each(|managed| managed.start(survivor));
         if let Some(back) = back {
             self.start_within(back, 6_000 * MS);
             self.undo_later(back, FaultRepair::StartRedis, 6_000 * MS);
@@ -84,13 +113,19 @@ impl SimulationRun {
 
     /// Returns the nodes that must be healthy at the end.
     pub(crate) fn kept(&self) -> impl Iterator<Item = &crate::cluster::world::node::Node> {
-        let kept = self.nodes.iter().enumerate().filter(|(place, _)| !self.disaster.lost.contains(place));
+        let kept = self
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(place, _)| !self.disaster.lost.contains(place));
         kept.map(|(_, node)| node)
     }
 
     fn power_off(&mut self, node: usize) {
         let _missed = Executor::resume_machine(self.nodes[node].machine);
         self.nodes[node].power_off();
-        self.managed.iter_mut().for_each(|managed| managed.power_off(node));
+        self.managed
+            .iter_mut()
+            .for_each(|managed| managed.power_off(node));
     }
 }

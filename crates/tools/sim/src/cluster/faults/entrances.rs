@@ -39,14 +39,22 @@ struct EntranceRun {
 
 /// Executes the seed's run of this kind, if it has one.
 pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
-    let is_due = run.mistake.map_or(run.seed % SEEDS_PER_RUN == 2, SeededBug::is_about_entrances);
+    let is_due = run
+        .mistake
+        .map_or(run.seed % SEEDS_PER_RUN == 2, SeededBug::is_about_entrances);
     is_due.then(|| {
         let mut cluster = SimulationRun::begin_with(run, add_second_entrance);
         cluster.found();
         let [first, second] = [0, 1].map(|index| cluster.plan.spec.floating_ips[index].clone());
         let long_delay = nanos(cluster.plan.spec.timing().detection_time());
-        let mut run =
-            EntranceRun { cluster, first, second, long_delay, may_be_closed: false, lost: Vec::new() };
+        let mut run = EntranceRun {
+            cluster,
+            first,
+            second,
+            long_delay,
+            may_be_closed: false,
+            lost: Vec::new(),
+        };
         for _ in 0..EPISODES {
             if run.settle() {
                 run.episode();
@@ -59,13 +67,28 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
 
 /// The second address is routed if the drawn plan has two routed ones, and otherwise fixed.
 fn add_second_entrance(plan: &mut Plan) {
-    *plan = Plan { managed: None, lasting: None, drills: 0, ..plan.clone() }.without_random_failures();
+    *plan = Plan {
+        managed: None,
+        lasting: None,
+        drills: 0,
+        ..plan.clone()
+    }
+    .without_random_failures();
     let spec = Arc::make_mut(&mut plan.spec);
     (spec.redis, spec.policy.failovers_max) = (base().redis, 1_000);
-    let is_routed = spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()).count() == 2;
+    let is_routed = spec
+        .floating_ips
+        .iter()
+        .filter(|ip| ip.provider.is_routed())
+        .count()
+        == 2;
     spec.floating_ips.truncate(1);
-    let sites: Vec<_> =
-        spec.sites.iter().filter(|site| !site.witness).map(|site| site.name.clone()).collect();
+    let sites: Vec<_> = spec
+        .sites
+        .iter()
+        .filter(|site| !site.witness)
+        .map(|site| site.name.clone())
+        .collect();
     (spec.floating_ips[0].sites, spec.floating_ips[0].failback) = (sites.clone(), Failback::Manual);
     let first = &spec.floating_ips[0];
     let second = FloatingIpSpec {
@@ -75,14 +98,25 @@ fn add_second_entrance(plan: &mut Plan) {
         sites: sites.iter().rev().cloned().collect(),
         ..first.clone()
     };
-    let node = spec.nodes.iter().find(|node| node.site == sites[1]).map(|node| node.name.clone());
-    let fixed = FloatingIpSpec { provider: ProviderKind::Fixed, node, sites: Vec::new(), ..second.clone() };
-    spec.floating_ips.push(if is_routed { second } else { fixed });
+    let node = spec
+        .nodes
+        .iter()
+        .find(|node| node.site == sites[1])
+        .map(|node| node.name.clone());
+    let fixed = FloatingIpSpec {
+        provider: ProviderKind::Fixed,
+        node,
+        sites: Vec::new(),
+        ..second.clone()
+    };
+    spec.floating_ips
+        .push(if is_routed { second } else { fixed });
 }
 
 impl EntranceRun {
     fn episode(&mut self) {
-        let (Some(active), Some(standby)) = (self.site_of(&self.first), self.site_of(&self.second)) else {
+        let (Some(active), Some(standby)) = (self.site_of(&self.first), self.site_of(&self.second))
+        else {
             return;
         };
         let witness = self.nodes(|_, kind| kind == NodeKind::Witness)[0];
@@ -92,7 +126,9 @@ impl EntranceRun {
             1 => self.lose(&self.nodes(|site, _| *site == active)),
             2 => self.lose(&self.nodes(|site, _| *site == standby)),
             3 if self.cluster.random.bool() => self.cluster.crash(witness),
-            3 => self.cluster.nodes[witness].kernel.obstruct(Some(Obstacle::NoRoute)),
+            3 => self.cluster.nodes[witness]
+                .kernel
+                .obstruct(Some(Obstacle::NoRoute)),
             _ => return self.cut(&active, &standby, witness),
         }
         self.wait(self.long_delay + ALLOWANCE, |_| false);
@@ -101,18 +137,27 @@ impl EntranceRun {
 
     fn cut(&mut self, active: &SiteName, standby: &SiteName, witness: usize) {
         let witness_leads = |run: &Self| {
-            run.cluster.nodes[witness].raft().is_some_and(|raft| raft.status().borrow().is_leader)
+            run.cluster.nodes[witness]
+                .raft()
+                .is_some_and(|raft| raft.status().borrow().is_leader)
         };
         let is_heard = self.wait(self.cluster.plan.convergence_timeout(), witness_leads);
-        self.cluster.note(|| format!("{active} and {standby} are cut apart"));
+        self.cluster
+            .note(|| format!("{active} and {standby} are cut apart"));
         let (spec, moves) = (Arc::clone(&self.cluster.plan.spec), self.moves());
         for (here, there) in [(active, standby), (standby, active)] {
-            let far = spec.upstreams.iter().filter(|upstream| upstream.site == *there);
+            let far = spec
+                .upstreams
+                .iter()
+                .filter(|upstream| upstream.site == *there);
             for node in self.nodes(|site, _| site == here) {
                 let node = &self.cluster.nodes[node];
-                node.kernel.set_unreachable(far.clone().map(|upstream| upstream.name.clone()).collect());
+                node.kernel
+                    .set_unreachable(far.clone().map(|upstream| upstream.name.clone()).collect());
                 for other in self.nodes(|site, _| site == there) {
-                    self.cluster.net.cut(node.id, self.cluster.nodes[other].id, true);
+                    self.cluster
+                        .net
+                        .cut(node.id, self.cluster.nodes[other].id, true);
                 }
             }
         }
@@ -124,7 +169,9 @@ impl EntranceRun {
         }
         let is_mended = |run: &Self| {
             let state = run.cluster.leader_state();
-            let beyond = state.as_ref().map(|state| state.upstreams_at(standby, Verdict::Healthy).count());
+            let beyond = state
+                .as_ref()
+                .map(|state| state.upstreams_at(standby, Verdict::Healthy).count());
             run.is_closed() && beyond == Some(0) && run.moves() == moves
         };
         let limit = self.long_delay + ALLOWANCE;
@@ -142,7 +189,12 @@ impl EntranceRun {
             0 => {
                 self.lose(&[witness]);
                 let limit = CLOSED_WITHOUT_QUORUM * 10 / 9 + ALLOWANCE;
-                self.expect(Rule::AnEntranceIsOpen, limit, "it stays closed without a quorum", is_open);
+                self.expect(
+                    Rule::AnEntranceIsOpen,
+                    limit,
+                    "it stays closed without a quorum",
+                    is_open,
+                );
             }
             1..=5 => {
                 self.lose(&self.nodes(|site, _| site == active));
@@ -153,14 +205,20 @@ impl EntranceRun {
                     "it stays closed after the loss of the first",
                     is_open,
                 );
-                self.cluster.count("entrances that opened when the first was lost", u64::from(has_opened));
+                self.cluster.count(
+                    "entrances that opened when the first was lost",
+                    u64::from(has_opened),
+                );
             }
-            _ => self.cluster.count("entrances that opened after a repair", 1),
+            _ => self
+                .cluster
+                .count("entrances that opened after a repair", 1),
         }
     }
 
     fn lose(&mut self, nodes: &[usize]) {
-        self.cluster.note(|| format!("the nodes at the places {nodes:?} are lost"));
+        self.cluster
+            .note(|| format!("the nodes at the places {nodes:?} are lost"));
         for node in nodes {
             self.cluster.nodes[*node].power_off();
         }
@@ -168,13 +226,34 @@ impl EntranceRun {
     }
 
     fn switch_over(&mut self) {
-        let Some((_, controller, process)) = self.cluster.some_leader() else { return };
+        let Some((_, controller, process)) = self.cluster.some_leader() else {
+            return;
+        };
         let site = self.site_of(&self.first);
-        let Some(other) = self.first.sites.iter().find(|other| Some(*other) != site.as_ref()) else { return };
-        let (ip, kind, to) = (self.first.name.clone(), MoveKind::Switchover, MoveTarget::Site(other.clone()));
-        let request = MoveRequest { ip, kind, to, overrides: Vec::new(), closes: false };
+        let Some(other) = self
+            .first
+            .sites
+            .iter()
+            .find(|other| Some(*other) != site.as_ref())
+        else {
+            return;
+        };
+        let (ip, kind, to) = (
+            self.first.name.clone(),
+            MoveKind::Switchover,
+            MoveTarget::Site(other.clone()),
+        );
+        let request = MoveRequest {
+            ip,
+            kind,
+            to,
+            overrides: Vec::new(),
+            closes: false,
+        };
         self.cluster.note(|| format!("a person wants {request:?}"));
-        drop(spawn(process, async move { drop(operate(&controller, OperatorAction::Move(request)).await) }));
+        drop(spawn(process, async move {
+            drop(operate(&controller, OperatorAction::Move(request)).await)
+        }));
         self.wait(2_000 * MS, |_| false);
     }
 
@@ -190,16 +269,28 @@ impl EntranceRun {
         }
         let back_off = self.long_delay << EPISODES;
         let is_open = |run: &Self| {
-            let state = run.cluster.leader_state().filter(|state| state.closure(&run.second.name).is_none());
+            let state = run
+                .cluster
+                .leader_state()
+                .filter(|state| state.closure(&run.second.name).is_none());
             !run.is_closed()
-                && state.is_some_and(|state| state.floating_ips.values().all(|ip| ip.operation.is_none()))
+                && state.is_some_and(|state| {
+                    state.floating_ips.values().all(|ip| ip.operation.is_none())
+                })
         };
         let limit = self.cluster.plan.convergence_timeout();
-        self.expect(Rule::AnEntranceIsOpen, back_off + limit, "it stays closed after the repair", is_open);
+        self.expect(
+            Rule::AnEntranceIsOpen,
+            back_off + limit,
+            "it stays closed after the repair",
+            is_open,
+        );
         let deadline = Executor::now() + limit;
         while let Some(problem) = self.cluster.convergence_problem() {
             if Executor::now() >= deadline {
-                self.cluster.oracle.report(Rule::Recovers, Executor::now(), problem);
+                self.cluster
+                    .oracle
+                    .report(Rule::Recovers, Executor::now(), problem);
             }
             if !self.cluster.oracle.has_no_violation() {
                 return false;
@@ -222,8 +313,11 @@ impl EntranceRun {
     ) -> bool {
         let has_held = self.wait(timeout, holds);
         if !has_held && self.cluster.oracle.has_no_violation() {
-            let detail =
-                format!("after {:?}, {problem};{}", Duration::from_nanos(timeout), self.cluster.describe());
+            let detail = format!(
+                "after {:?}, {problem};{}",
+                Duration::from_nanos(timeout),
+                self.cluster.describe()
+            );
             self.cluster.oracle.report(rule, Executor::now(), detail);
         }
         has_held && self.cluster.oracle.has_no_violation()
@@ -239,7 +333,9 @@ impl EntranceRun {
             self.cluster.advance(STEP);
             self.cluster.supervise();
             if let Some((rule, problem)) = self.violation() {
-                self.cluster.oracle.report(rule, Executor::now(), problem.to_owned());
+                self.cluster
+                    .oracle
+                    .report(rule, Executor::now(), problem.to_owned());
             }
         }
         true
@@ -247,11 +343,20 @@ impl EntranceRun {
 
     fn violation(&self) -> Option<(Rule, &'static str)> {
         let state = self.cluster.leader_state()?;
-        let refuses_first = self.cluster.nodes.iter().any(|node| node.kernel.is_closed(&self.first.name));
+        let refuses_first = self
+            .cluster
+            .nodes
+            .iter()
+            .any(|node| node.kernel.is_closed(&self.first.name));
         if state.site_preference(Some(&self.first)) != state.site_preference(Some(&self.second)) {
             Some((Rule::OneActiveSite, "the entrances prefer different sites"))
-        } else if refuses_first || (!self.may_be_closed && state.closure(&self.second.name).is_some()) {
-            Some((Rule::AnEntranceIsOpen, "an entrance is closed without a reason"))
+        } else if refuses_first
+            || (!self.may_be_closed && state.closure(&self.second.name).is_some())
+        {
+            Some((
+                Rule::AnEntranceIsOpen,
+                "an entrance is closed without a reason",
+            ))
         } else {
             None
         }
@@ -260,7 +365,11 @@ impl EntranceRun {
     /// Whether the host that gets the clients of the second entrance refuses them.
     fn is_closed(&self) -> bool {
         let spec = &self.cluster.plan.spec;
-        let routed = self.cluster.provider.routing(&self.second.name).and_then(|routing| routing.to);
+        let routed = self
+            .cluster
+            .provider
+            .routing(&self.second.name)
+            .and_then(|routing| routing.to);
         let host = routed.or_else(|| Some(spec.candidates(&self.second).next()?.id));
         self.cluster
             .nodes
@@ -279,7 +388,10 @@ impl EntranceRun {
     /// Returns the places of some nodes.
     fn nodes(&self, is_meant: impl Fn(&SiteName, NodeKind) -> bool) -> Vec<usize> {
         let nodes = self.cluster.plan.spec.nodes.iter().enumerate();
-        nodes.filter(|(_, node)| is_meant(&node.site, node.kind)).map(|(place, _)| place).collect()
+        nodes
+            .filter(|(_, node)| is_meant(&node.site, node.kind))
+            .map(|(place, _)| place)
+            .collect()
     }
 }
 
@@ -295,9 +407,13 @@ mod tests {
             (DisabledRule::EntranceNeverCloses, Rule::CutEntranceCloses),
             (DisabledRule::EntranceStaysClosed, Rule::AnEntranceIsOpen),
         ] {
-            let found =
-                (1..=40).find_map(|seed| Run::of(seed).with(SeededBug::Rule(bug)).execute().violation);
-            assert_eq!(found.as_ref().map(|it| it.rule), Some(rule), "{bug:?}: {found:?}");
+            let found = (1..=40)
+                .find_map(|seed| Run::of(seed).with(SeededBug::Rule(bug)).execute().violation);
+            assert_eq!(
+                found.as_ref().map(|it| it.rule),
+                Some(rule),
+                "{bug:?}: {found:?}"
+            );
         }
     }
 }

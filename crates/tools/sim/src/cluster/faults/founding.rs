@@ -49,17 +49,32 @@ struct FoundingRun {
 
 /// Executes the seed's run of this kind, if it has one.
 pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
-    let applies = run.mistake.map_or(run.seed.is_multiple_of(SEEDS_PER_RUN), SeededBug::is_about_founding);
+    let applies = run.mistake.map_or(
+        run.seed.is_multiple_of(SEEDS_PER_RUN),
+        SeededBug::is_about_founding,
+    );
     applies.then(|| {
         let mut cluster = SimulationRun::begin_with(run, |plan| {
-            *plan = Plan { managed: None, ..plan.clone() }.without_random_failures();
+            *plan = Plan {
+                managed: None,
+                ..plan.clone()
+            }
+            .without_random_failures();
         });
         let mut others: Vec<_> = (1..cluster.nodes.len()).collect();
         cluster.random.shuffle(&mut others);
         let late = others.split_off(others.len() / 2);
-        let mut run = FoundingRun { cluster, early: others, late, stopped: BTreeMap::new(), is_split: false };
+        let mut run = FoundingRun {
+            cluster,
+            early: others,
+            late,
+            stopped: BTreeMap::new(),
+            is_split: false,
+        };
         if let Err(detail) = run.lose_disk() {
-            run.cluster.oracle.report(Rule::OneHistory, Executor::now(), detail);
+            run.cluster
+                .oracle
+                .report(Rule::OneHistory, Executor::now(), detail);
         }
         run.cluster.report()
     })
@@ -75,15 +90,19 @@ impl FoundingRun {
         self.cluster.count("founders that lost their disk", 1);
         self.cluster.empty_disk(FOUNDER);
         if self.cluster.random.u32(..3) == 0 {
-            self.cluster.note(|| "the other disks are from an earlier release".to_owned());
+            self.cluster
+                .note(|| "the other disks are from an earlier release".to_owned());
             for node in &early {
                 self.cluster.nodes[*node].kill(Duration::ZERO);
                 self.cluster.nodes[*node].disk.remove_history();
             }
             self.start(&early);
         }
-        let networks =
-            [FoundingNetwork::Whole, FoundingNetwork::FounderIsolated, FoundingNetwork::HistoryIsolated];
+        let networks = [
+            FoundingNetwork::Whole,
+            FoundingNetwork::FounderIsolated,
+            FoundingNetwork::HistoryIsolated,
+        ];
         let network = networks[self.cluster.random.usize(..networks.len())];
         self.cluster.note(|| format!("{network:?}"));
         match network {
@@ -104,7 +123,10 @@ impl FoundingRun {
         self.pause()?;
         self.cluster.net.mend();
         self.wait("the founder's stop", |run| {
-            matches!(run.stopped.get(&FOUNDER), Some(RaftStopReason::LostDisk { .. }))
+            matches!(
+                run.stopped.get(&FOUNDER),
+                Some(RaftStopReason::LostDisk { .. })
+            )
         })?;
         let rest = [early, late].concat();
         self.wait("a quorum of the first history", |run| run.has_quorum(&rest))
@@ -126,7 +148,12 @@ impl FoundingRun {
             self.start(&[FOUNDER]);
         }
         self.wait("the stop of the first history", |run| {
-            let has_left = |node| matches!(run.stopped.get(node), Some(RaftStopReason::OtherHistory { .. }));
+            let has_left = |node| {
+                matches!(
+                    run.stopped.get(node),
+                    Some(RaftStopReason::OtherHistory { .. })
+                )
+            };
             run.early.iter().all(has_left)
         })?;
         self.wait("a leader that names the first history", |run| {
@@ -134,7 +161,10 @@ impl FoundingRun {
                 raft.peer_conflicts().get(&run.id(*node)) == Some(&PeerConflict::OtherHistory)
             };
             run.has_quorum(second)
-                && run.early.iter().all(|node| run.leader(second).is_some_and(|it| names(it, node)))
+                && run
+                    .early
+                    .iter()
+                    .all(|node| run.leader(second).is_some_and(|it| names(it, node)))
         })
     }
 
@@ -158,7 +188,9 @@ impl FoundingRun {
     }
 
     fn leader(&self, nodes: &[usize]) -> Option<Raft> {
-        let mut rafts = nodes.iter().filter_map(|node| self.cluster.nodes[*node].raft());
+        let mut rafts = nodes
+            .iter()
+            .filter_map(|node| self.cluster.nodes[*node].raft());
         rafts.find(|raft| raft.status().borrow().is_leader)
     }
 
@@ -166,12 +198,20 @@ impl FoundingRun {
     fn has_quorum(&self, nodes: &[usize]) -> bool {
         let knows_all = |raft: &Raft| {
             let state = raft.state();
-            let recorded =
-                |node: &usize| state.nodes.get(&self.id(*node)).map(|recorded| recorded.incarnation);
-            nodes.iter().all(|node| recorded(node) == Some(self.cluster.nodes[*node].incarnation()))
+            let recorded = |node: &usize| {
+                state
+                    .nodes
+                    .get(&self.id(*node))
+                    .map(|recorded| recorded.incarnation)
+            };
+            nodes
+                .iter()
+                .all(|node| recorded(node) == Some(self.cluster.nodes[*node].incarnation()))
         };
         self.leader(nodes).is_some()
-            && nodes.iter().all(|node| self.cluster.nodes[*node].peek(knows_all) == Some(true))
+            && nodes
+                .iter()
+                .all(|node| self.cluster.nodes[*node].peek(knows_all) == Some(true))
     }
 
     /// Lets a few elections' time pass.
@@ -185,9 +225,14 @@ impl FoundingRun {
         let deadline = Executor::now() + self.cluster.plan.convergence_timeout();
         while !is_done(self) {
             if Executor::now() > deadline {
-                return Err(format!("{what} did not happen in time;{}", self.cluster.describe()));
+                return Err(format!(
+                    "{what} did not happen in time;{}",
+                    self.cluster.describe()
+                ));
             }
-            self.cluster.executor.run_until(Executor::now() + STEP, |_| ());
+            self.cluster
+                .executor
+                .run_until(Executor::now() + STEP, |_| ());
             self.check()?;
         }
         self.cluster.trace.mix(&[Executor::now()]);
@@ -202,23 +247,40 @@ impl FoundingRun {
             }
             let is_early = self.early.contains(&node);
             if let Some(reason) = self.cluster.nodes[node].stop_reason() {
-                if !(if self.is_split { is_early } else { node == FOUNDER }) {
-                    return Err(format!("{id} belongs to the history with a quorum, but stopped: {reason}"));
+                if !(if self.is_split {
+                    is_early
+                } else {
+                    node == FOUNDER
+                }) {
+                    return Err(format!(
+                        "{id} belongs to the history with a quorum, but stopped: {reason}"
+                    ));
                 }
                 self.cluster.note(|| format!("{id} stops: {reason}"));
                 self.cluster.nodes[node].kill(Duration::ZERO);
                 self.stopped.insert(node, reason);
             }
-            let Some(raft) = self.cluster.nodes[node].raft() else { continue };
-            let is_second = matches!(raft.history(), LogHistory::Founded(it) if it.disk >= EMPTIED_DISKS);
+            let Some(raft) = self.cluster.nodes[node].raft() else {
+                continue;
+            };
+            let is_second =
+                matches!(raft.history(), LogHistory::Founded(it) if it.disk >= EMPTIED_DISKS);
             if is_second && (is_early || !self.is_split) {
                 return Err(format!("{id} has a second history"));
             }
             // The first history knows the founder from before the loss.
             let foreign = if is_early { &self.late } else { &self.early };
-            for other in foreign.iter().filter(|_| self.is_split).map(|other| self.id(*other)) {
-                let replicates =
-                    raft.status().borrow().members.get(&other).is_some_and(|it| it.matched.is_some());
+            for other in foreign
+                .iter()
+                .filter(|_| self.is_split)
+                .map(|other| self.id(*other))
+            {
+                let replicates = raft
+                    .status()
+                    .borrow()
+                    .members
+                    .get(&other)
+                    .is_some_and(|it| it.matched.is_some());
                 if replicates || raft.state().nodes.contains_key(&other) {
                     return Err(format!("{id} counts {other}, which has another history"));
                 }
@@ -258,13 +320,22 @@ impl SimulationRun {
     /// Follows the remedy of a node that stopped for its history. Returns whether this is such a node.
     pub(crate) fn repair_founding(&mut self, node: usize) -> bool {
         let reason = self.nodes[node].stop_reason();
-        if !matches!(reason, Some(RaftStopReason::LostDisk { .. } | RaftStopReason::OtherHistory { .. })) {
+        if !matches!(
+            reason,
+            Some(RaftStopReason::LostDisk { .. } | RaftStopReason::OtherHistory { .. })
+        ) {
             return false;
         }
         if !self.has_restarted_founding {
-            let detail = format!("{} stopped without a second founding: {reason:?}", self.nodes[node].id);
-            self.oracle.report(Rule::OneHistory, Executor::now(), detail);
-        } else if !(0..self.nodes.len()).any(|other| other != node && self.nodes[other].disk.has_log()) {
+            let detail = format!(
+                "{} stopped without a second founding: {reason:?}",
+                self.nodes[node].id
+            );
+            self.oracle
+                .report(Rule::OneHistory, Executor::now(), detail);
+        } else if !(0..self.nodes.len())
+            .any(|other| other != node && self.nodes[other].disk.has_log())
+        {
             self.oracle.forget_leaders();
             for node in 0..self.nodes.len() {
                 self.empty_disk(node);

@@ -92,7 +92,10 @@ impl ClusterFault {
     }
 
     pub(crate) const fn is_of_redis(self) -> bool {
-        matches!(self, Self::RedisEmptied | Self::RedisPromoted | Self::RedisHangs | Self::RedisRefuses)
+        matches!(
+            self,
+            Self::RedisEmptied | Self::RedisPromoted | Self::RedisHangs | Self::RedisRefuses
+        )
     }
 }
 
@@ -112,8 +115,13 @@ pub(crate) enum ManagedRedisFault {
 }
 
 impl ManagedRedisFault {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::ServerKilled, Self::ServerHangs, Self::EndpointKilled, Self::EndpointHangs, Self::Switched];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::ServerKilled,
+        Self::ServerHangs,
+        Self::EndpointKilled,
+        Self::EndpointHangs,
+        Self::Switched,
+    ];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -174,7 +182,9 @@ impl RedisImpairment {
 
     /// Returns the impairment that exposes a seeded bug, if the bug needs one.
     pub(crate) const fn exposing(bug: SeededBug) -> Option<Self> {
-        let SeededBug::Rule(rule) = bug else { return None };
+        let SeededBug::Rule(rule) = bug else {
+            return None;
+        };
         Some(match rule {
             DisabledRule::RedisDiskIgnored => Self::DiskFull,
             DisabledRule::RedisUnreachedStays => Self::Unreached,
@@ -257,7 +267,9 @@ impl PartialFailure {
 
     /// Returns the lasting fault that shows a seeded bug, if it needs one.
     pub(crate) const fn exposing(bug: SeededBug) -> Option<Self> {
-        let SeededBug::Rule(rule) = bug else { return None };
+        let SeededBug::Rule(rule) = bug else {
+            return None;
+        };
         Some(match rule {
             DisabledRule::OwnPathIgnored => Self::One(Obstacle::NoCarrier),
             DisabledRule::OwnProbesIgnored => Self::One(Obstacle::NoUpstreams),

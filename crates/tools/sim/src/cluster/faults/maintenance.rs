@@ -18,7 +18,8 @@ use twinsite_cluster_tasks::relay_timeout;
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{PolicySpec, ProviderKind};
 use twinsite_model::{
-    FloatingIpName, InterfaceName, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Step, StepResult,
+    FloatingIpName, InterfaceName, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Step,
+    StepResult,
 };
 
 /// One seed in this many has a run of this kind.
@@ -53,9 +54,15 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
         || run.mistake.is_none() && run.seed % SEEDS_PER_RUN == 1)
         .then(|| {
             let mut cluster = SimulationRun::begin_with(run, |plan| {
-                *plan = Plan { managed: None, lasting: None, ..plan.clone() }.without_random_failures();
+                *plan = Plan {
+                    managed: None,
+                    lasting: None,
+                    ..plan.clone()
+                }
+                .without_random_failures();
                 // A drain must be long enough for a handover, as the default is.
-                Arc::make_mut(&mut plan.spec).policy.drain_timeout = PolicySpec::default().drain_timeout;
+                Arc::make_mut(&mut plan.spec).policy.drain_timeout =
+                    PolicySpec::default().drain_timeout;
                 // The model is that of `netlink`, and a loopback address has no relay.
                 let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
                 for (ip, number) in ips.zip(10..) {
@@ -68,11 +75,23 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
             });
             let (net, provider) = (cluster.net.clone(), cluster.provider.clone());
             let lag = draw_lag(&mut cluster);
-            cluster.clients = Some(Clients::new(&cluster.plan.spec, net, provider, lag, binds_nothing));
+            cluster.clients = Some(Clients::new(
+                &cluster.plan.spec,
+                net,
+                provider,
+                lag,
+                binds_nothing,
+            ));
             let timeout = nanos(relay_timeout(&cluster.plan.spec.timing()));
-            let patience = timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
+            let patience =
+                timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
             cluster.found();
-            let mut run = MaintenanceRun { cluster, stopped: None, patience, was_slow: false };
+            let mut run = MaintenanceRun {
+                cluster,
+                stopped: None,
+                patience,
+                was_slow: false,
+            };
             for _ in 0..EPISODES {
                 if run.cluster.oracle.has_no_violation() {
                     run.episode();
@@ -88,18 +107,30 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
 fn draw_lag(cluster: &mut SimulationRun) -> Duration {
     let delay = Duration::from_nanos(cluster.plan.network_conditions.delay_max);
     let lag_max = (cluster.plan.spec.timing().lease / 32).saturating_sub(delay);
-    if cluster.random.bool() { lag_max } else { Duration::ZERO }
+    if cluster.random.bool() {
+        lag_max
+    } else {
+        Duration::ZERO
+    }
 }
 
 impl MaintenanceRun {
     fn episode(&mut self) {
         self.clients().add();
         self.settle();
-        let (resets, has_fault) = (self.clients().resets.len(), self.cluster.random.u32(..3) > 0);
+        let (resets, has_fault) = (
+            self.clients().resets.len(),
+            self.cluster.random.u32(..3) > 0,
+        );
         let ips = &self.cluster.plan.spec.floating_ips;
         let ip = ips[self.cluster.random.usize(..ips.len())].name.clone();
-        let owner = self.cluster.some_leader().and_then(|(raft, ..)| Some(raft.state().owner(&ip)?.node));
-        let Some(owner) = owner.and_then(|owner| self.index(owner)) else { return };
+        let owner = self
+            .cluster
+            .some_leader()
+            .and_then(|(raft, ..)| Some(raft.state().owner(&ip)?.node));
+        let Some(owner) = owner.and_then(|owner| self.index(owner)) else {
+            return;
+        };
         if self.cluster.random.u32(..3) == 0 {
             self.reload(owner, has_fault);
         } else {
@@ -107,10 +138,19 @@ impl MaintenanceRun {
         }
         self.settle();
         self.clients().remove_visitors();
-        if let Some(reset) = self.clients().resets.get(resets).filter(|_| !has_fault).cloned() {
-            self.cluster.oracle.report(Rule::ConnectionsKept, Executor::now(), reset);
+        if let Some(reset) = self
+            .clients()
+            .resets
+            .get(resets)
+            .filter(|_| !has_fault)
+            .cloned()
+        {
+            self.cluster
+                .oracle
+                .report(Rule::ConnectionsKept, Executor::now(), reset);
         }
-        self.cluster.count("handovers without a fault", u64::from(!has_fault));
+        self.cluster
+            .count("handovers without a fault", u64::from(!has_fault));
     }
 
     fn switch_over(&mut self, ip: &FloatingIpName, owner: usize, has_fault: bool) {
@@ -119,8 +159,12 @@ impl MaintenanceRun {
         }
         self.request_switchover(ip);
         let (step, counter) = STEPS[self.cluster.random.usize(..STEPS.len())];
-        if self.wait(self.patience, |run| run.operation(ip).is_some_and(|it| it.step(step).is_some())) {
-            let target = self.operation(ip).and_then(|operation| self.index(operation.target));
+        if self.wait(self.patience, |run| {
+            run.operation(ip).is_some_and(|it| it.step(step).is_some())
+        }) {
+            let target = self
+                .operation(ip)
+                .and_then(|operation| self.index(operation.target));
             self.cluster.count(counter, 1);
             self.inject(owner, target.unwrap_or(owner));
         }
@@ -128,7 +172,8 @@ impl MaintenanceRun {
 
     /// Moves an address while clients connect. The provider may be slow, or a second move may follow immediately.
     fn switch_over_with_visitors(&mut self, ip: &FloatingIpName) {
-        let is_slow = self.cluster.provider.routes(ip) && !self.was_slow && self.cluster.random.bool();
+        let is_slow =
+            self.cluster.provider.routes(ip) && !self.was_slow && self.cluster.random.bool();
         let timing = self.cluster.plan.spec.timing();
         if is_slow {
             // The route changes in one of the later steps, or after the end of the move.
@@ -138,50 +183,85 @@ impl MaintenanceRun {
                 .slow_down(timing.outlast(PROVIDER_CALLS_PER_MOVE * timing.provider_call) + more);
             self.was_slow = true;
         }
-        let moves = if self.cluster.random.u32(..3) == 0 { 2 } else { 1 };
+        let moves = if self.cluster.random.u32(..3) == 0 {
+            2
+        } else {
+            1
+        };
         for number in 0..moves {
             self.request_switchover(ip);
             if !self.wait(self.patience, |run| run.operation(ip).is_some()) {
                 return;
             }
-            self.cluster.count("moves that followed another immediately", number);
+            self.cluster
+                .count("moves that followed another immediately", number);
             let deadline = Executor::now() + 3 * self.cluster.plan.convergence_timeout();
-            while !self.has_moved(ip) && Executor::now() < deadline && self.cluster.oracle.has_no_violation()
+            while !self.has_moved(ip)
+                && Executor::now() < deadline
+                && self.cluster.oracle.has_no_violation()
             {
                 self.clients().connect(ip, true);
-                self.cluster.count("connections that opened during a move", 1);
+                self.cluster
+                    .count("connections that opened during a move", 1);
                 // Most come shortly before the address leaves.
                 let step = self.operation(ip).and_then(|operation| operation.current());
-                let pause = if matches!(step, Some(Step::Drain | Step::Fence)) { 10 * MS } else { 500 * MS };
-                let pause =
-                    self.cluster.random.u64(..=2 * pause.max(self.cluster.plan.network_conditions.delay_min));
+                let pause = if matches!(step, Some(Step::Drain | Step::Fence)) {
+                    10 * MS
+                } else {
+                    500 * MS
+                };
+                let pause = self
+                    .cluster
+                    .random
+                    .u64(..=2 * pause.max(self.cluster.plan.network_conditions.delay_min));
                 self.wait(pause.max(1), |run| {
                     run.has_moved(ip) || run.operation(ip).and_then(|it| it.current()) != step
                 });
             }
             let state = self.cluster.leader_state();
-            let observed = state.and_then(|state| state.history.back()?.step(Step::Observe)?.finished);
+            let observed =
+                state.and_then(|state| state.history.back()?.step(Step::Observe)?.finished);
             let is_late = observed.is_some_and(|(_, result)| result == StepResult::TimedOut);
-            self.cluster.count("routes that changed after the timeout", u64::from(is_late));
+            self.cluster
+                .count("routes that changed after the timeout", u64::from(is_late));
         }
     }
 
     fn has_moved(&self, ip: &FloatingIpName) -> bool {
-        self.operation(ip).is_none() && self.cluster.provider.routing(ip).is_none_or(|routing| !routing.busy)
+        self.operation(ip).is_none()
+            && self
+                .cluster
+                .provider
+                .routing(ip)
+                .is_none_or(|routing| !routing.busy)
     }
 
     fn request_switchover(&mut self, ip: &FloatingIpName) {
-        let Some((_, controller, process)) = self.cluster.some_leader() else { return };
+        let Some((_, controller, process)) = self.cluster.some_leader() else {
+            return;
+        };
         let (kind, to) = (MoveKind::Switchover, MoveTarget::Best);
-        let request = MoveRequest { ip: ip.clone(), kind, to, overrides: Vec::new(), closes: false };
+        let request = MoveRequest {
+            ip: ip.clone(),
+            kind,
+            to,
+            overrides: Vec::new(),
+            closes: false,
+        };
         self.cluster.note(|| format!("a person wants {request:?}"));
-        drop(spawn(process, async move { drop(operate(&controller, OperatorAction::Move(request)).await) }));
+        drop(spawn(process, async move {
+            drop(operate(&controller, OperatorAction::Move(request)).await)
+        }));
     }
 
     fn reload(&mut self, owner: usize, has_fault: bool) {
         let count = self.cluster.nodes.len();
         let [node, other] = [
-            if self.cluster.random.bool() { owner } else { self.cluster.random.usize(..count) },
+            if self.cluster.random.bool() {
+                owner
+            } else {
+                self.cluster.random.usize(..count)
+            },
             self.cluster.random.usize(..count),
         ];
         self.cluster.note(|| format!("node {} reloads", node + 1));
@@ -195,10 +275,16 @@ impl MaintenanceRun {
                 self.wait(self.patience, |run| run.cluster.nodes[node].is_ending()),
                 "faults while a node stops for a reload",
             ),
-            _ => (self.wait(self.patience, is_replaced), "faults while a successor starts"),
+            _ => (
+                self.wait(self.patience, is_replaced),
+                "faults while a successor starts",
+            ),
         };
         if reached && has_fault {
-            let delay = self.cluster.random.u64(..=4 * self.cluster.plan.network_conditions.delay_max);
+            let delay = self
+                .cluster
+                .random
+                .u64(..=4 * self.cluster.plan.network_conditions.delay_max);
             self.wait(delay, |_| false);
             self.cluster.count(counter, 1);
             self.inject(node, other);
@@ -207,11 +293,21 @@ impl MaintenanceRun {
 
     /// Breaks one of two nodes, or the link between them. It is repaired before or after the relay's timeout.
     fn inject(&mut self, one: usize, other: usize) {
-        let (node, peer) = if self.cluster.random.bool() { (one, other) } else { (other, one) };
-        let (id, peer, kind) =
-            (self.cluster.nodes[node].id, self.cluster.nodes[peer].id, self.cluster.random.u32(..5));
+        let (node, peer) = if self.cluster.random.bool() {
+            (one, other)
+        } else {
+            (other, one)
+        };
+        let (id, peer, kind) = (
+            self.cluster.nodes[node].id,
+            self.cluster.nodes[peer].id,
+            self.cluster.random.u32(..5),
+        );
         self.cluster.note(|| {
-            format!("{} ({id}, {peer})", ["Crash", "PowerLoss", "Freeze", "Suspend", "Cut"][kind as usize])
+            format!(
+                "{} ({id}, {peer})",
+                ["Crash", "PowerLoss", "Freeze", "Suspend", "Cut"][kind as usize]
+            )
         });
         let repair = match kind {
             0 => return self.cluster.crash(node),
@@ -241,24 +337,39 @@ impl MaintenanceRun {
         let deadline = Executor::now() + 2 * self.cluster.plan.convergence_timeout();
         let is_settled = |run: &Self| {
             let state = run.cluster.some_leader().map(|(raft, ..)| raft.state());
-            let is_quiet =
-                state.is_some_and(|state| state.floating_ips.values().all(|it| it.operation.is_none()));
-            let run_all =
-                run.cluster.nodes.iter().all(|node| node.peek(|_| ()).is_some() && !node.is_ending());
+            let is_quiet = state
+                .is_some_and(|state| state.floating_ips.values().all(|it| it.operation.is_none()));
+            let run_all = run
+                .cluster
+                .nodes
+                .iter()
+                .all(|node| node.peek(|_| ()).is_some() && !node.is_ending());
             is_quiet
                 && run_all
-                && run.cluster.clients.as_ref().is_some_and(|it| it.are_served(run.patience / 2))
+                && run
+                    .cluster
+                    .clients
+                    .as_ref()
+                    .is_some_and(|it| it.are_served(run.patience / 2))
         };
         while self.cluster.oracle.has_no_violation() {
             if !self.wait(deadline.saturating_sub(Executor::now()), is_settled) {
-                let detail =
-                    format!("the clients were not served after maintenance;{}", self.cluster.describe());
-                return self.cluster.oracle.report(Rule::Recovers, Executor::now(), detail);
+                let detail = format!(
+                    "the clients were not served after maintenance;{}",
+                    self.cluster.describe()
+                );
+                return self
+                    .cluster
+                    .oracle
+                    .report(Rule::Recovers, Executor::now(), detail);
             }
             if !self.wait(self.patience, |run| !is_settled(run)) {
                 let state = self.cluster.leader_state();
-                if let Some(detail) = state.and_then(|state| self.clients().unfinished_move(&state)) {
-                    self.cluster.oracle.report(Rule::ConnectionsKept, Executor::now(), detail);
+                if let Some(detail) = state.and_then(|state| self.clients().unfinished_move(&state))
+                {
+                    self.cluster
+                        .oracle
+                        .report(Rule::ConnectionsKept, Executor::now(), detail);
                 }
                 return;
             }
@@ -276,8 +387,9 @@ impl MaintenanceRun {
             // The clients of this run check the waits themselves.
             cluster.liveness.restart(Executor::now() + self.patience);
             cluster.advance(STEP.max(cluster.plan.network_conditions.delay_min / 2));
-            for node in
-                (0..cluster.nodes.len()).filter(|node| cluster.nodes[*node].has_ended()).collect::<Vec<_>>()
+            for node in (0..cluster.nodes.len())
+                .filter(|node| cluster.nodes[*node].has_ended())
+                .collect::<Vec<_>>()
             {
                 cluster.nodes[node].kill(Duration::ZERO);
                 cluster.start(node);
@@ -300,6 +412,13 @@ impl MaintenanceRun {
     }
 
     fn operation(&self, ip: &FloatingIpName) -> Option<Operation> {
-        self.cluster.some_leader()?.0.state().floating_ips.get(ip)?.operation.clone()
+        self.cluster
+            .some_leader()?
+            .0
+            .state()
+            .floating_ips
+            .get(ip)?
+            .operation
+            .clone()
     }
 }

@@ -66,7 +66,9 @@ impl Obstacle {
         match self {
             Self::Unreached => "hosts that clients did not reach",
             Self::PortDropped => "service ports that a firewall dropped",
-            Self::FirstPortDropped | Self::LastPortDropped => "single ports that a firewall dropped",
+            Self::FirstPortDropped | Self::LastPortDropped => {
+                "single ports that a firewall dropped"
+            }
             Self::Busy => "links that clients used up",
             Self::CertificateEnded => "certificates that ended",
             Self::PortInUse => "service ports in use by others",
@@ -91,7 +93,10 @@ impl Obstacle {
     pub(crate) const fn silences(self) -> bool {
         !self.is_harmless()
             && !self.is_load()
-            && !matches!(self, Self::PortInUse | Self::NoInterface | Self::AddressRejected | Self::BlackHole)
+            && !matches!(
+                self,
+                Self::PortInUse | Self::NoInterface | Self::AddressRejected | Self::BlackHole
+            )
     }
 
     /// Whether clients cause it. They would follow the address.
@@ -150,9 +155,10 @@ impl Obstacle {
         let address = ([203, 0, 113, 10], 443).into();
         match self {
             Self::PortInUse => Some(AddressProviderError::Held(address)),
-            Self::AddressRejected => {
-                Some(AddressProviderError::Refused { address, why: "no memory".to_owned() })
-            }
+            Self::AddressRejected => Some(AddressProviderError::Refused {
+                address,
+                why: "no memory".to_owned(),
+            }),
             Self::NoInterface => Some(AddressProviderError::Interface {
                 ip: address.ip(),
                 interface: "enp3s0".to_owned(),

@@ -31,24 +31,33 @@ impl SimulationRun {
         let spec = Arc::clone(&self.plan.spec);
         let owners = (0..spec.nodes.len()).filter(|node| spec.nodes[*node].kind.may_own());
         let obstacles: Vec<_> = match which {
-            PartialFailure::One(obstacle) | PartialFailure::Following(obstacle) => vec![(node, obstacle)],
+            PartialFailure::One(obstacle) | PartialFailure::Following(obstacle) => {
+                vec![(node, obstacle)]
+            }
             PartialFailure::All(obstacle) => owners.map(|node| (node, obstacle)).collect(),
             PartialFailure::Two(first, second) => {
-                let others = owners.filter(|other| *other != node).take(if second.is_harmless() {
-                    usize::MAX
-                } else {
-                    1
-                });
-                others.map(|other| (other, second)).chain([(node, first)]).collect()
+                let others = owners
+                    .filter(|other| *other != node)
+                    .take(if second.is_harmless() { usize::MAX } else { 1 });
+                others
+                    .map(|other| (other, second))
+                    .chain([(node, first)])
+                    .collect()
             }
             PartialFailure::Witness(obstacle) => {
-                let witness = spec.nodes.iter().position(|node| node.kind == NodeKind::Witness);
+                let witness = spec
+                    .nodes
+                    .iter()
+                    .position(|node| node.kind == NodeKind::Witness);
                 witness.map(|node| (node, obstacle)).into_iter().collect()
             }
             PartialFailure::Flap => {
                 self.nodes[node].kernel.obstruct(Some(Obstacle::NoCarrier));
                 self.numbers += 1;
-                self.later.insert((Executor::now() + FLAP, self.numbers), (node, FaultRepair::Serve));
+                self.later.insert(
+                    (Executor::now() + FLAP, self.numbers),
+                    (node, FaultRepair::Serve),
+                );
                 return;
             }
         };
@@ -61,29 +70,48 @@ impl SimulationRun {
     /// Injects one partial failure, mostly at an owner, and checks the cluster's whole response to it.
     pub(crate) fn check_lasting_partial_failure(&mut self, number: u64, which: PartialFailure) {
         let (spec, began) = (Arc::clone(&self.plan.spec), Executor::now());
-        let owners: Vec<_> = spec.floating_ips.iter().map(|ip| self.reached_node(&ip.name)).collect();
+        let owners: Vec<_> = spec
+            .floating_ips
+            .iter()
+            .map(|ip| self.reached_node(&ip.name))
+            .collect();
         let other = self.random.usize(..self.nodes.len() - 1);
-        let node = owners[0].filter(|_| self.random.u32(..4) > 0).unwrap_or(other);
+        let node = owners[0]
+            .filter(|_| self.random.u32(..4) > 0)
+            .unwrap_or(other);
         self.note(|| format!("#{number} {which:?} lasts, at index {node}"));
         self.count(which.name(), 1);
         self.inject_partial_failure(node, which);
         let ips = spec.floating_ips.iter().zip(owners);
         let hit: Vec<_> = ips
-            .map(|(ip, owner)| (ip, owner.and_then(|owner| self.nodes[owner].kernel.obstacle())))
+            .map(|(ip, owner)| {
+                (
+                    ip,
+                    owner.and_then(|owner| self.nodes[owner].kernel.obstacle()),
+                )
+            })
             .collect();
         let is_local = matches!(which, PartialFailure::One(_) | PartialFailure::Two(..));
-        let limits =
-            hit.iter().filter(|_| is_local).filter_map(|(ip, it)| Some((*ip, self.move_limit(ip, (*it)?)?)));
+        let limits = hit
+            .iter()
+            .filter(|_| is_local)
+            .filter_map(|(ip, it)| Some((*ip, self.move_limit(ip, (*it)?)?)));
         let mut due: Vec<_> = limits.collect();
         let end = began + WATCHED + self.liveness.provider_time();
         due.sort_by_key(|(_, limit)| *limit);
         for (ip, limit) in due {
             self.run_with_requests(began + limit);
             // The address may have moved to a standby whose black hole no probe can locate.
-            let at_holder = self.reached_node(&ip.name).and_then(|node| self.nodes[node].kernel.obstacle());
+            let at_holder = self
+                .reached_node(&ip.name)
+                .and_then(|node| self.nodes[node].kernel.obstacle());
             let may_stay = at_holder == Some(Obstacle::BlackHole) && !self.locates_black_hole(ip);
             if !may_stay && !self.is_served(&ip.name) {
-                let detail = format!("{} is unserved {:.3} s after {which:?}", ip.name, limit as f64 / 1e9);
+                let detail = format!(
+                    "{} is unserved {:.3} s after {which:?}",
+                    ip.name,
+                    limit as f64 / 1e9
+                );
                 self.oracle.report(Rule::Served, Executor::now(), detail);
             }
         }
@@ -97,8 +125,14 @@ impl SimulationRun {
                 PartialFailure::Following(_) => spec.candidates(ip).count() - 1,
                 // Without probes of the standbys, only an attempt shows that they share the fault.
                 // A routed address gets one attempt, and another address one at each candidate.
-                PartialFailure::All(Obstacle::LastPortDropped) if !self.plan.host_probes.respond() => {
-                    if ip.provider.is_routed() { 1 } else { spec.candidates(ip).count() - 1 }
+                PartialFailure::All(Obstacle::LastPortDropped)
+                    if !self.plan.host_probes.respond() =>
+                {
+                    if ip.provider.is_routed() {
+                        1
+                    } else {
+                        spec.candidates(ip).count() - 1
+                    }
                 }
                 _ if is_local && obstacle.is_some_and(|it| !it.is_harmless() && !it.is_load()) => {
                     1 + usize::from(self.hides_black_hole(which, obstacle))
@@ -129,7 +163,8 @@ impl SimulationRun {
         while Executor::now() < until && self.oracle.has_no_violation() {
             let holder = self.reached_node(ip);
             for (index, node) in self.nodes.iter().enumerate() {
-                node.kernel.obstruct((Some(index) == holder).then_some(obstacle));
+                node.kernel
+                    .obstruct((Some(index) == holder).then_some(obstacle));
             }
             self.run_with_requests(Executor::now() + 1_000 * MS);
         }
@@ -138,26 +173,35 @@ impl SimulationRun {
     fn check_moves(&mut self, ip: &FloatingIpName, allowed: usize, which: PartialFailure) {
         let state = self.nodes.iter().find_map(|node| node.peek(Raft::state));
         let history = state.iter().flat_map(|state| &state.history);
-        if let Some(made) =
-            history.filter(|made| made.ip == *ip && made.reason == Reason::Unreachable).nth(allowed)
+        if let Some(made) = history
+            .filter(|made| made.ip == *ip && made.reason == Reason::Unreachable)
+            .nth(allowed)
         {
-            let detail = format!("{ip} moved more than {allowed} times for {which:?}: {:?}", made.evidence);
-            self.oracle.report(Rule::NoNeedlessMove, Executor::now(), detail);
+            let detail = format!(
+                "{ip} moved more than {allowed} times for {which:?}: {:?}",
+                made.evidence
+            );
+            self.oracle
+                .report(Rule::NoNeedlessMove, Executor::now(), detail);
         }
     }
 
     /// Returns the time within which clients must be served again; `None` if the address need not move.
     fn move_limit(&self, ip: &FloatingIpSpec, obstacle: Obstacle) -> Option<TrueTime> {
         let timing = self.plan.spec.timing();
-        let mut candidates =
-            self.nodes.iter().filter(|node| self.plan.spec.candidates(ip).any(|it| it.id == node.id));
+        let mut candidates = self
+            .nodes
+            .iter()
+            .filter(|node| self.plan.spec.candidates(ip).any(|it| it.id == node.id));
         candidates.find(|node| node.kernel.obstacle().is_none_or(Obstacle::is_harmless))?;
         let (is_routed, probes) = (ip.provider.is_routed(), self.plan.host_probes);
         let detection = match obstacle {
             Obstacle::Full | Obstacle::Busy => return None,
             Obstacle::GatewayDrops if probes == HostProbes::None => return None,
             // Only the witness probes a routed address. Without the hosts' own addresses, it cannot locate the fault.
-            Obstacle::FirstPortDropped | Obstacle::LastPortDropped if is_routed && !probes.respond() => {
+            Obstacle::FirstPortDropped | Obstacle::LastPortDropped
+                if is_routed && !probes.respond() =>
+            {
                 return None;
             }
             Obstacle::BlackHole if !self.locates_black_hole(ip) => return None,
@@ -168,8 +212,16 @@ impl SimulationRun {
         };
         let (pace, network) = (self.plan.pace, self.plan.network_conditions);
         let commits = 8 * (2 * network.delay_max + nanos(self.plan.disk.sync_max));
-        let provider = if is_routed { self.liveness.provider_time() } else { 0 };
-        Some(nanos(timing.outlast(detection) + pace.goodbye_max + 4 * pace.rule_max) + commits + provider)
+        let provider = if is_routed {
+            self.liveness.provider_time()
+        } else {
+            0
+        };
+        Some(
+            nanos(timing.outlast(detection) + pace.goodbye_max + 4 * pace.rule_max)
+                + commits
+                + provider,
+        )
     }
 
     /// Checks that an unserved address has an alarm, and that a host with a detectable fault is listed as unable.
@@ -181,7 +233,12 @@ impl SimulationRun {
                 format!("no leader responds after {which:?}"),
             );
         };
-        let is_unserved = self.plan.spec.floating_ips.iter().any(|ip| !self.is_served(&ip.name));
+        let is_unserved = self
+            .plan
+            .spec
+            .floating_ips
+            .iter()
+            .any(|ip| !self.is_served(&ip.name));
         if is_unserved && !alarms.iter().any(Alarm::is_critical) {
             self.oracle.report(
                 Rule::HeadlineIsTrue,
@@ -190,13 +247,18 @@ impl SimulationRun {
             );
         }
         let is_detectable = match which {
-            PartialFailure::One(Obstacle::NoCarrier | Obstacle::NoRoute | Obstacle::NoUpstreams) => true,
-            PartialFailure::One(Obstacle::GatewayDrops) => self.plan.host_probes != HostProbes::None,
+            PartialFailure::One(
+                Obstacle::NoCarrier | Obstacle::NoRoute | Obstacle::NoUpstreams,
+            ) => true,
+            PartialFailure::One(Obstacle::GatewayDrops) => {
+                self.plan.host_probes != HostProbes::None
+            }
             _ => false,
         };
         if is_detectable && !summary.unable.iter().any(|(_, unable, _)| *unable == node) {
             let detail = format!("{node} is not listed as unable after {which:?}: {summary:?}");
-            self.oracle.report(Rule::HeadlineIsTrue, Executor::now(), detail);
+            self.oracle
+                .report(Rule::HeadlineIsTrue, Executor::now(), detail);
         }
     }
 }
@@ -212,17 +274,31 @@ mod tests {
     #[test]
     #[ignore = "takes 30 s"]
     fn every_lasting_partial_failure_is_handled() {
-        let rounds = if twinsite_test_support::is_strict() { 6 } else { 1 };
-        let violations = (1..).zip(PARTIAL_FAILURES.repeat(rounds)).filter_map(|(seed, failure)| {
-            let run = Run::of(seed);
-            let make_lasting = |plan: &mut Plan| {
-                let drawn = Plan::draw(&mut fastrand::Rng::with_seed(seed), false);
-                *plan =
-                    Plan { lasting: Some(ClusterFault::Partial(failure)), ..drawn }.without_random_failures();
-            };
-            let violation = run.inside(|| SimulationRun::begin_with(&run, make_lasting).run().violation)?;
-            Some(format!("seed {seed}, {failure:?}: {violation:?}"))
-        });
+        let rounds = if twinsite_test_support::is_strict() {
+            6
+        } else {
+            1
+        };
+        let violations =
+            (1..)
+                .zip(PARTIAL_FAILURES.repeat(rounds))
+                .filter_map(|(seed, failure)| {
+                    let run = Run::of(seed);
+                    let make_lasting = |plan: &mut Plan| {
+                        let drawn = Plan::draw(&mut fastrand::Rng::with_seed(seed), false);
+                        *plan = Plan {
+                            lasting: Some(ClusterFault::Partial(failure)),
+                            ..drawn
+                        }
+                        .without_random_failures();
+                    };
+                    let violation = run.inside(|| {
+                        SimulationRun::begin_with(&run, make_lasting)
+                            .run()
+                            .violation
+                    })?;
+                    Some(format!("seed {seed}, {failure:?}: {violation:?}"))
+                });
         assert_eq!(violations.collect::<Vec<_>>(), [""; 0]);
     }
 }

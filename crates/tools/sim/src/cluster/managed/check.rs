@@ -62,7 +62,13 @@ impl Default for DurabilityChecker {
 impl DurabilityChecker {
     /// Checks and records a write that was acknowledged to a meeting server.
     pub(super) fn acknowledge(&mut self, done: &EndpointWrite, now: TrueTime, oracle: &mut Oracle) {
-        let EndpointWrite { write, written, by, under, incarnation } = *done;
+        let EndpointWrite {
+            write,
+            written,
+            by,
+            under,
+            incarnation,
+        } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
             let detail = format!(
                 "a write through the endpoint of {by} is answered under {under}, but {:?} has ended and {:?} is agreed",
@@ -70,7 +76,11 @@ impl DurabilityChecker {
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
-        if let Some(agreed) = self.incarnations.get(&under).filter(|agreed| **agreed != incarnation) {
+        if let Some(agreed) = self
+            .incarnations
+            .get(&under)
+            .filter(|agreed| **agreed != incarnation)
+        {
             let detail = format!(
                 "a write under {under} is answered by server incarnation {incarnation:?}, but {agreed:?} is agreed"
             );
@@ -108,7 +118,11 @@ impl DurabilityChecker {
         if redis.switch.as_ref().is_some_and(|switch| switch.fenced) && redis.token() > self.over {
             (self.over, self.over_since) = (redis.token(), now);
         }
-        let Some(primary) = redis.primary.as_ref().filter(|primary| Some(primary.token) > self.newest) else {
+        let Some(primary) = redis
+            .primary
+            .as_ref()
+            .filter(|primary| Some(primary.token) > self.newest)
+        else {
             return;
         };
         let is_requested = self.requested.get(&primary.node) == Some(&self.newest);
@@ -116,8 +130,16 @@ impl DurabilityChecker {
         self.appointed += 1;
         self.incarnations.insert(primary.token, primary.incarnation);
         let former = self.last.replace(primary.incarnation);
-        let change = redis.moves.back().filter(|change| change.token == primary.token);
-        let loss = self.reported_loss(change.and_then(|change| change.loss), former, servers, drift_ppm);
+        let change = redis
+            .moves
+            .back()
+            .filter(|change| change.token == primary.token);
+        let loss = self.reported_loss(
+            change.and_then(|change| change.loss),
+            former,
+            servers,
+            drift_ppm,
+        );
         self.unchecked_loss = self.unchecked_loss.min(loss);
         let there = address(state, primary.node).and_then(|at| {
             servers.with(at, |server| {
@@ -128,7 +150,9 @@ impl DurabilityChecker {
         });
         // If the server has exited or restarted, it is not this primary and will not be used. The missing
         // writes are then checked for the next primary.
-        let Some(Some((missing, is_empty))) = there else { return };
+        let Some(Some((missing, is_empty))) = there else {
+            return;
+        };
         let discarded = servers.surviving(&missing);
         if let Some((oldest, newest)) = discarded.iter().min().zip(discarded.iter().max())
             && (is_empty || newest - oldest > DISCARDED_MAX)
@@ -166,18 +190,25 @@ impl DurabilityChecker {
         servers: &Servers,
         drift_ppm: u32,
     ) -> TrueTime {
-        let Some(RedisLoss { last, .. }) = loss else { return TrueTime::MAX };
+        let Some(RedisLoss { last, .. }) = loss else {
+            return TrueTime::MAX;
+        };
         let Some(last) = last else { return 0 };
         // Measured by a clock that may be slow.
         let last = nanos(last) / u64::from(1_000_000 - drift_ppm) * 1_000_000;
         // No write reached the former primary after its exit or its revocation.
-        let ended = former.and_then(|incarnation| servers.ended(incarnation)).unwrap_or(TrueTime::MAX);
+        let ended = former
+            .and_then(|incarnation| servers.ended(incarnation))
+            .unwrap_or(TrueTime::MAX);
         let since = ended.min(self.over_since).saturating_sub(last);
         let pauses = self.clock_pauses.iter().rev();
-        pauses.fold(
-            since,
-            |since, (end, length)| if *end >= since { since.saturating_sub(*length) } else { since },
-        )
+        pauses.fold(since, |since, (end, length)| {
+            if *end >= since {
+                since.saturating_sub(*length)
+            } else {
+                since
+            }
+        })
     }
 }
 

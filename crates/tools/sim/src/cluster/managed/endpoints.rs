@@ -83,8 +83,13 @@ impl Endpoint {
             looks_too_early,
         };
         let client = endpoint.clone();
-        drop(spawn(process, async move { renew_from_peers::<SimRuntime>(&client).await }));
-        drop(spawn(process, endpoint.clone().follow_node(Executor::random())));
+        drop(spawn(process, async move {
+            renew_from_peers::<SimRuntime>(&client).await
+        }));
+        drop(spawn(
+            process,
+            endpoint.clone().follow_node(Executor::random()),
+        ));
         drop(spawn(process, endpoint.write(Executor::random())));
         process
     }
@@ -137,7 +142,9 @@ impl Endpoint {
             let may = self.permit();
             if let Some(way) = may.filter(|may| SimRuntime::boot_now() < may.until) {
                 if Some(way.token) <= *self.confirmed.borrow() {
-                    self.events().sent_after_stop.push((self.peers.node, way.token));
+                    self.events()
+                        .sent_after_stop
+                        .push((self.peers.node, way.token));
                 }
                 drop(SimRuntime::spawn(self.clone().write_once(way)));
             }
@@ -146,16 +153,30 @@ impl Endpoint {
 
     async fn write_once(self, way: HeldPermit) {
         let write = Executor::number();
-        let done = self.servers.ask(self.peers.node, way.server, move |server| server.write(write)).await;
+        let done = self
+            .servers
+            .ask(self.peers.node, way.server, move |server| {
+                server.write(write)
+            })
+            .await;
         let Some(done) = done else { return };
         self.servers.record_response(self.peers.node);
-        let Some((written, incarnation)) = done else { return };
-        let permits = |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
+        let Some((written, incarnation)) = done else {
+            return;
+        };
+        let permits =
+            |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
         let counts = self.looks_too_early || self.permit().is_some_and(permits);
         let mut story = self.events();
         if counts {
             let (by, under) = (self.peers.node, way.token);
-            story.acknowledged.push(EndpointWrite { write, written, by, under, incarnation });
+            story.acknowledged.push(EndpointWrite {
+                write,
+                written,
+                by,
+                under,
+                incarnation,
+            });
         } else {
             story.late += 1;
         }

@@ -13,7 +13,9 @@ impl SimulationRun {
     /// Injects a fault into the managed Redis, if the run has one.
     pub(crate) fn inject_managed_redis_fault(&mut self, which: ManagedRedisFault) {
         let place = self.random.usize(..self.nodes.len());
-        let Some(managed) = &mut self.managed else { return };
+        let Some(managed) = &mut self.managed else {
+            return;
+        };
         match which {
             ManagedRedisFault::ServerKilled => {
                 managed.kill_server(place);
@@ -34,11 +36,18 @@ impl SimulationRun {
 
     /// Requests, as an operator, that the server at `place` becomes primary.
     pub(super) fn switch_redis(&mut self, place: usize) {
-        let Some((_, controller_task, process)) = self.some_leader() else { return };
+        let Some((_, controller_task, process)) = self.some_leader() else {
+            return;
+        };
         let (to, heard) = (self.nodes[place].id, Arc::clone(&self.heard));
-        self.managed.iter_mut().for_each(|managed| managed.kept.record_request(to));
+        self.managed
+            .iter_mut()
+            .for_each(|managed| managed.kept.record_request(to));
         drop(spawn(process, async move {
-            let action = OperatorAction::SwitchRedis { to, why: "wanted".to_owned() };
+            let action = OperatorAction::SwitchRedis {
+                to,
+                why: "wanted".to_owned(),
+            };
             let answer = operate(&controller_task, action).await;
             heard.lock().push(answer);
         }));

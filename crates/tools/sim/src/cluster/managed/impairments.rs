@@ -43,8 +43,13 @@ impl SimulationRun {
     }
 
     fn server_places(&self) -> Vec<usize> {
-        let hosts = self.managed.iter().flat_map(|managed| managed.hosts.iter().enumerate());
-        hosts.filter_map(|(place, host)| host.as_ref()?.server.map(|_| place)).collect()
+        let hosts = self
+            .managed
+            .iter()
+            .flat_map(|managed| managed.hosts.iter().enumerate());
+        hosts
+            .filter_map(|(place, host)| host.as_ref()?.server.map(|_| place))
+            .collect()
     }
 
     /// Impairs the server at `place`. `host` is the node that does not reach it.
@@ -55,8 +60,12 @@ impl SimulationRun {
             managed.with_server(place, Server::delete_files);
         }
         managed.with_server(place, |server| match which {
-            RedisImpairment::Emptied | RedisImpairment::Unsynchronised => server.faults.cannot_sync = true,
-            RedisImpairment::DiskFull | RedisImpairment::AllDisksFull => server.faults.disk_full = true,
+            RedisImpairment::Emptied | RedisImpairment::Unsynchronised => {
+                server.faults.cannot_sync = true
+            }
+            RedisImpairment::DiskFull | RedisImpairment::AllDisksFull => {
+                server.faults.disk_full = true
+            }
             RedisImpairment::PrimaryDiskFails => server.faults.fails_as_primary = true,
             RedisImpairment::MemoryFull => server.faults.memory_full = true,
             RedisImpairment::Unreached => server.faults.unreached_from = Some(host),
@@ -73,10 +82,17 @@ impl SimulationRun {
         let deadline = Executor::now() + RECOVERY_MAX;
         while Executor::now() < deadline && self.oracle.has_no_violation() {
             self.run_with_requests(Executor::now() + 1_000 * MS);
-            let Some(state) = self.leader_state() else { continue };
+            let Some(state) = self.leader_state() else {
+                continue;
+            };
             let owner = state.owner(&self.plan.spec.floating_ips[0].name);
-            let paired = state.redis.usable().filter(|primary| primary.mode == RedisMode::Paired);
-            if let (Some(owner), Some(primary), [first, second]) = (owner, paired, &*self.server_places()) {
+            let paired = state
+                .redis
+                .usable()
+                .filter(|primary| primary.mode == RedisMode::Paired);
+            if let (Some(owner), Some(primary), [first, second]) =
+                (owner, paired, &*self.server_places())
+            {
                 let leads = self.nodes[*first].id == primary.node;
                 return Some(if leads {
                     (owner.node, *first, *second)
@@ -85,18 +101,26 @@ impl SimulationRun {
                 });
             }
         }
-        self.oracle.report(Rule::Recovers, Executor::now(), "no Redis pair forms without faults".to_owned());
+        self.oracle.report(
+            Rule::Recovers,
+            Executor::now(),
+            "no Redis pair forms without faults".to_owned(),
+        );
         None
     }
 
     /// Leaves an impairment of a healthy pair unrepaired, and checks the writes and the changes of the primary.
     pub(crate) fn check_lasting_impairment(&mut self, number: u64, which: RedisImpairment) {
-        let Some(mut pair) = self.wait_for_pair() else { return };
+        let Some(mut pair) = self.wait_for_pair() else {
+            return;
+        };
         let is_bad_copy = RedisImpairment::BAD_COPIES.contains(&which);
         if (which == RedisImpairment::Unreached || is_bad_copy) && self.nodes[pair.1].id == pair.0 {
             self.switch_redis(pair.2);
             self.run_with_requests(Executor::now() + 5_000 * MS);
-            let Some(apart) = self.wait_for_pair() else { return };
+            let Some(apart) = self.wait_for_pair() else {
+                return;
+            };
             pair = apart;
         }
         let (owner, primary, replica) = pair;
@@ -108,7 +132,10 @@ impl SimulationRun {
             self.check_bad_copy(which, pair);
             return;
         }
-        if !matches!(which, RedisImpairment::DiskFull | RedisImpairment::Unreached) {
+        if !matches!(
+            which,
+            RedisImpairment::DiskFull | RedisImpairment::Unreached
+        ) {
             self.impair(replica, which, owner);
             self.run_with_requests(Executor::now() + 3_000 * MS);
         }
@@ -120,14 +147,18 @@ impl SimulationRun {
             RedisImpairment::DiskFull | RedisImpairment::Unreached => (true, 1),
             RedisImpairment::PrimaryDiskFails => (false, 2),
             RedisImpairment::AllDisksFull | RedisImpairment::MemoryFull => (false, 0),
-            RedisImpairment::ReplicaLags | RedisImpairment::Emptied | RedisImpairment::Unsynchronised => {
-                (true, 0)
-            }
+            RedisImpairment::ReplicaLags
+            | RedisImpairment::Emptied
+            | RedisImpairment::Unsynchronised => (true, 0),
         };
         let (now, changes) = (Executor::now(), epoch(self).saturating_sub(before));
-        let written = self.managed.as_ref().and_then(|managed| managed.kept.last_write(owner));
+        let written = self
+            .managed
+            .as_ref()
+            .and_then(|managed| managed.kept.last_write(owner));
         if recovers && written.is_none_or(|at| now - at > 1_000 * MS) {
-            let detail = format!("after {which:?}, no write succeeds at the endpoint of the owner {owner}");
+            let detail =
+                format!("after {which:?}, no write succeeds at the endpoint of the owner {owner}");
             self.oracle.report(Rule::Served, now, detail);
         }
         if changes > changes_max {
@@ -144,12 +175,17 @@ impl SimulationRun {
 
     /// Checks that a replica that is far behind does not count. Then kills the primary, so that the loss is checked.
     fn check_lagging_replica(&mut self, primary: usize) {
-        let mode = self.leader_state().and_then(|state| Some(state.redis.usable()?.mode));
+        let mode = self
+            .leader_state()
+            .and_then(|state| Some(state.redis.usable()?.mode));
         if mode == Some(RedisMode::Paired) {
             let detail = "a Redis replica counts although it is far behind".to_owned();
-            self.oracle.report(Rule::LossIsSaid, Executor::now(), detail);
+            self.oracle
+                .report(Rule::LossIsSaid, Executor::now(), detail);
         }
-        self.managed.iter().for_each(|managed| managed.kill_server(primary));
+        self.managed
+            .iter()
+            .for_each(|managed| managed.kill_server(primary));
         self.run_with_requests(Executor::now() + 8_000 * MS);
     }
 }
@@ -166,13 +202,18 @@ mod tests {
     #[test]
     #[ignore = "takes 30 s"]
     fn every_lasting_impairment_passes_its_check_without_a_seeded_bug() {
-        for (seed, which) in
-            (1..).zip(RedisImpairment::OF_SERVICE.into_iter().chain(RedisImpairment::BAD_COPIES))
-        {
+        for (seed, which) in (1..).zip(
+            RedisImpairment::OF_SERVICE
+                .into_iter()
+                .chain(RedisImpairment::BAD_COPIES),
+        ) {
             let run = Run::of(seed);
             let adjust = |plan: &mut Plan| {
                 let mut random = fastrand::Rng::with_seed(seed);
-                *plan = Plan::draw_for(Some(SeededBug::Rule(DisabledRule::RedisDiskIgnored)), &mut random);
+                *plan = Plan::draw_for(
+                    Some(SeededBug::Rule(DisabledRule::RedisDiskIgnored)),
+                    &mut random,
+                );
                 if !twinsite_test_support::is_strict() {
                     *plan = Plan::fixed(&[1, 3, 5]).with_managed_redis();
                 }

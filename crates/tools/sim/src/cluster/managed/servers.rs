@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use twinsite_cluster_tasks::{
-    PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation, RedisPosition, RedisRoleChange,
+    PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation, RedisPosition,
+    RedisRoleChange,
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
@@ -131,7 +132,10 @@ impl Server {
     /// Returns the offsets of the replicas that count. As in Redis, only the time of the acknowledgement matters.
     fn good_replicas(&self) -> impl Iterator<Item = u64> {
         let now = Executor::now();
-        self.replicas.values().filter(move |(heard, _)| now - heard < LAG_COUNTS).map(|(_, offset)| *offset)
+        self.replicas
+            .values()
+            .filter(move |(heard, _)| now - heard < LAG_COUNTS)
+            .map(|(_, offset)| *offset)
     }
 
     fn disk_fails(&self) -> bool {
@@ -178,9 +182,13 @@ impl Server {
 
     fn status(&mut self) -> Option<RedisObservation> {
         let part = if self.leads {
-            RedisRole::Primary { replicas: u32::try_from(self.good_replicas().count()).unwrap_or(u32::MAX) }
+            RedisRole::Primary {
+                replicas: u32::try_from(self.good_replicas().count()).unwrap_or(u32::MAX),
+            }
         } else {
-            RedisRole::Replica { linked: self.linked }
+            RedisRole::Replica {
+                linked: self.linked,
+            }
         };
         // Redis reports whole seconds.
         let silence = |heard| Duration::from_secs((Executor::now() - heard) / (1_000 * MS) + 1);
@@ -208,7 +216,10 @@ impl Server {
 
     /// Returns the writes after `last` if the replica's history matches, and all writes otherwise.
     fn writes_after(&self, last: Option<TimedWrite>, known: usize) -> (usize, Vec<TimedWrite>) {
-        let is_ours = known.checked_sub(1).and_then(|place| self.has.get(place).copied()) == last;
+        let is_ours = known
+            .checked_sub(1)
+            .and_then(|place| self.has.get(place).copied())
+            == last;
         let from = if is_ours { known } else { 0 };
         (from, self.has.get(from..).unwrap_or_default().to_vec())
     }
@@ -254,15 +265,30 @@ impl Servers {
 
     /// Returns the times of those `writes` that some server has, running or not.
     pub(crate) fn surviving(&self, writes: &BTreeMap<u64, TrueTime>) -> Vec<TrueTime> {
-        let gone = self.known().values().fold(writes.clone(), |rest, server| server.lacks(&rest));
-        writes.iter().filter(|(write, _)| !gone.contains_key(write)).map(|(_, written)| *written).collect()
+        let gone = self
+            .known()
+            .values()
+            .fold(writes.clone(), |rest, server| server.lacks(&rest));
+        writes
+            .iter()
+            .filter(|(write, _)| !gone.contains_key(write))
+            .map(|(_, written)| *written)
+            .collect()
     }
 
     /// Adds an empty server on a node's host.
     pub(crate) fn add(&self, at: SocketAddr, node: NodeId, machine: MachineId) {
         let mut known = self.known();
-        let incarnation = known.get(&at).map_or(RedisIncarnation(0), |former| former.incarnation);
-        known.insert(at, Server { incarnation, ..Server::new(node, machine) });
+        let incarnation = known
+            .get(&at)
+            .map_or(RedisIncarnation(0), |former| former.incarnation);
+        known.insert(
+            at,
+            Server {
+                incarnation,
+                ..Server::new(node, machine)
+            },
+        );
     }
 
     /// Starts a stopped server as an unlinked replica, with the data on its disk.
@@ -285,7 +311,10 @@ impl Servers {
             Some(process)
         });
         if let Some(process) = process.flatten() {
-            drop(spawn(process, self.clone().replicate(at, Executor::random())));
+            drop(spawn(
+                process,
+                self.clone().replicate(at, Executor::random()),
+            ));
         }
     }
 
@@ -301,7 +330,9 @@ impl Servers {
             }
             Some((server.process.take()?, server.incarnation))
         });
-        let Some((process, incarnation)) = process.flatten() else { return };
+        let Some((process, incarnation)) = process.flatten() else {
+            return;
+        };
         Executor::kill(process);
         self.ended.lock().insert(incarnation, Executor::now());
     }
@@ -329,12 +360,17 @@ impl Servers {
         let (sender, receiver) = oneshot::channel();
         let servers = self.clone();
         drop(spawn(ProcessId::WORLD, async move {
-            let (to, incarnation, process) =
-                servers.with(at, |server| (server.node, server.incarnation, server.process))?;
+            let (to, incarnation, process) = servers.with(at, |server| {
+                (server.node, server.incarnation, server.process)
+            })?;
             servers.travel(from, to, at).await?;
             let serving = servers.clone();
             let answer = spawn(process?, async move {
-                serving.with(at, |server| (server.incarnation == incarnation).then(|| what(server))).flatten()
+                serving
+                    .with(at, |server| {
+                        (server.incarnation == incarnation).then(|| what(server))
+                    })
+                    .flatten()
             });
             let answer = answer.await.ok().flatten()?;
             servers.travel(to, from, at).await?;
@@ -349,9 +385,15 @@ impl Servers {
             if from == to {
                 return Some(()); // over the loopback interface
             }
-            let unreached =
-                self.with(at, |server| server.faults.unreached_from.filter(|host| *host != server.node));
-            let is_dropped = unreached.flatten().is_some_and(|host| host == from || host == to);
+            let unreached = self.with(at, |server| {
+                server
+                    .faults
+                    .unreached_from
+                    .filter(|host| *host != server.node)
+            });
+            let is_dropped = unreached
+                .flatten()
+                .is_some_and(|host| host == from || host == to);
             if !is_dropped && let Some(way) = self.net.draw_delay(from, to) {
                 SimRuntime::sleep(way).await;
                 return Some(());
@@ -370,7 +412,9 @@ impl Servers {
                     server.linked = false;
                     return None;
                 }
-                let from = server.follows.filter(|_| !server.leads && server.hands_over.is_none())?;
+                let from = server
+                    .follows
+                    .filter(|_| !server.leads && server.hands_over.is_none())?;
                 Some((
                     from,
                     server.node,
@@ -379,11 +423,17 @@ impl Servers {
                     (server.history, server.offset),
                 ))
             });
-            let Some((from, me, last, known, (followed, applied))) = following.flatten() else { continue };
+            let Some((from, me, last, known, (followed, applied))) = following.flatten() else {
+                continue;
+            };
             let copy = self.ask(me, from, move |other| {
                 // A replica that has lost its own primary serves no data.
                 (other.leads || other.linked).then(|| {
-                    let acknowledged = if followed == other.history { applied } else { 0 };
+                    let acknowledged = if followed == other.history {
+                        applied
+                    } else {
+                        0
+                    };
                     other.replicas.insert(at, (Executor::now(), acknowledged));
                     (other.writes_after(last, known), other.history, other.offset)
                 })
@@ -400,8 +450,10 @@ impl Servers {
             self.with(at, |server| {
                 server.partial = false;
                 if follows_on(server) {
-                    if let Some(since) =
-                        server.faults.lags_since.filter(|_| (followed, known) == (history, begin))
+                    if let Some(since) = server
+                        .faults
+                        .lags_since
+                        .filter(|_| (followed, known) == (history, begin))
                     {
                         // The link looks healthy, but the newer writes are still in the stream.
                         let arrived = since + (Executor::now() - since) / LAG_FACTOR;
@@ -410,7 +462,8 @@ impl Servers {
                     }
                     server.append(begin, &copied);
                     server.history = history;
-                    (server.offset, server.linked, server.heard) = (offset, true, Some(Executor::now()));
+                    (server.offset, server.linked, server.heard) =
+                        (offset, true, Some(Executor::now()));
                 }
             });
         }
@@ -428,7 +481,9 @@ impl Servers {
         });
         let Some((true, me, all)) = began else { return };
         let is_ready = loop {
-            let ready = self.ask(me, to, move |other| other.follows == Some(at) && other.has.len() == all);
+            let ready = self.ask(me, to, move |other| {
+                other.follows == Some(at) && other.has.len() == all
+            });
             if ready.await == Some(true) {
                 break true;
             }
@@ -497,12 +552,18 @@ impl RedisControl for LocalRedisControl {
             history: server.history,
             offset: server.offset,
         };
-        self.servers.ask(self.node, at, position).await.ok_or(RedisAccessFailure::Connection)
+        self.servers
+            .ask(self.node, at, position)
+            .await
+            .ok_or(RedisAccessFailure::Connection)
     }
 
     fn endpoint(&self) -> RedisEndpointStatus {
         let responses = self.servers.responses.lock();
-        if responses.get(&self.node).is_some_and(|at| Executor::now() - at < RESPONSE_TIMEOUT) {
+        if responses
+            .get(&self.node)
+            .is_some_and(|at| Executor::now() - at < RESPONSE_TIMEOUT)
+        {
             RedisEndpointStatus::Connected
         } else {
             RedisEndpointStatus::Waiting

@@ -99,7 +99,10 @@ impl Data {
         match &call.what {
             ScriptCommand::Place { room, .. } => {
                 if let Some(seen) = stale {
-                    return Answer::Stale { seen, known: self.pins.get(room).map(|kept| kept.value.clone()) };
+                    return Answer::Stale {
+                        seen,
+                        known: self.pins.get(room).map(|kept| kept.value.clone()),
+                    };
                 }
                 self.place(call, now)
             }
@@ -108,16 +111,31 @@ impl Data {
                     return Answer::Stale { seen, known: None };
                 }
                 self.accept(call.token, now);
-                let pins = pins.iter().map(|update| self.keep(update, *ttl, now)).collect();
-                Answer::Confirmed { blank: seen.is_none(), pins }
+                let pins = pins
+                    .iter()
+                    .map(|update| self.keep(update, *ttl, now))
+                    .collect();
+                Answer::Confirmed {
+                    blank: seen.is_none(),
+                    pins,
+                }
             }
             ScriptCommand::Beat { key, ttl } => {
                 if let Some(seen) = stale {
                     return Answer::StaleBeat { seen, now };
                 }
                 self.accept(call.token, now);
-                self.presence.insert(key.clone(), ExpiringValue { value: call.token, until: now + ttl });
-                Answer::Beaten { blank: seen.is_none(), now }
+                self.presence.insert(
+                    key.clone(),
+                    ExpiringValue {
+                        value: call.token,
+                        until: now + ttl,
+                    },
+                );
+                Answer::Beaten {
+                    blank: seen.is_none(),
+                    now,
+                }
             }
             ScriptCommand::Replace { key, entries, ttl } => {
                 if let Some(seen) = stale {
@@ -126,7 +144,13 @@ impl Data {
                 self.accept(call.token, now);
                 let mut value: BTreeMap<_, _> = [("token".to_owned(), sortable(call.token))].into();
                 value.extend(entries.iter().cloned());
-                self.hashes.insert(key.clone(), ExpiringValue { value, until: now + ttl });
+                self.hashes.insert(
+                    key.clone(),
+                    ExpiringValue {
+                        value,
+                        until: now + ttl,
+                    },
+                );
                 Answer::Replaced
             }
         }
@@ -148,7 +172,15 @@ impl Data {
     }
 
     fn place(&mut self, call: &Call, now: u64) -> Answer {
-        let ScriptCommand::Place { room, proposal, replace, ttl, peers_asked, settle } = &call.what else {
+        let ScriptCommand::Place {
+            room,
+            proposal,
+            replace,
+            ttl,
+            peers_asked,
+            settle,
+        } = &call.what
+        else {
             return Answer::Ask;
         };
         let known = self.pins.get_mut(room);
@@ -166,7 +198,11 @@ impl Data {
             return Answer::Ask;
         }
         self.accept(call.token, now);
-        let pin = RoomPin { upstream: proposal.clone(), version: now.max(version + 1), token: call.token };
+        let pin = RoomPin {
+            upstream: proposal.clone(),
+            version: now.max(version + 1),
+            token: call.token,
+        };
         self.write(*room, pin.clone(), *ttl, now);
         Answer::New(pin)
     }
@@ -192,7 +228,13 @@ impl Data {
 
     fn write(&mut self, room: RoomKey, pin: RoomPin, ttl: u64, now: u64) {
         let left = self.pins.get(&room).map_or(0, |known| known.until);
-        self.pins.insert(room, ExpiringValue { value: pin, until: left.max(now + ttl) });
+        self.pins.insert(
+            room,
+            ExpiringValue {
+                value: pin,
+                until: left.max(now + ttl),
+            },
+        );
     }
 }
 

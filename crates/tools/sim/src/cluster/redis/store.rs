@@ -12,8 +12,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
 use twinsite_rooms::{
-    BoxFuture, LoadCursor, NodeConnections, PinPage, PinStore, PinUpdate, PlaceRequest, Placement, RoomPin,
-    StoreDownReason, StoreError, StoreRole, StoreStatus,
+    BoxFuture, LoadCursor, NodeConnections, PinPage, PinStore, PinUpdate, PlaceRequest, Placement,
+    RoomPin, StoreDownReason, StoreError, StoreRole, StoreStatus,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -64,7 +64,9 @@ impl SimStore {
             settle,
             quorum,
             room_log,
-            status: watch::Sender::new(StoreStatus::Down { why: StoreDownReason::Starting }),
+            status: watch::Sender::new(StoreStatus::Down {
+                why: StoreDownReason::Starting,
+            }),
             incarnations: watch::Sender::new(0),
             check_requested: Notify::new(),
             kept: Mutex::default(),
@@ -93,7 +95,8 @@ impl Link {
         let mut pause = BACKOFF_MIN;
         loop {
             let begun = uptime();
-            let connecting = SimRuntime::timeout(CONNECT_TIMEOUT, self.redis.connect(self.node)).await;
+            let connecting =
+                SimRuntime::timeout(CONNECT_TIMEOUT, self.redis.connect(self.node)).await;
             let why = match connecting {
                 Ok(Ok(line)) => self.hold(line).await,
                 Ok(Err(why)) => why,
@@ -115,8 +118,11 @@ impl Link {
             return why;
         }
         self.state().line = Some(line.clone());
-        self.incarnations.send_modify(|incarnation| *incarnation += 1);
-        self.status.send_replace(StoreStatus::Up { role: StoreRole::Primary });
+        self.incarnations
+            .send_modify(|incarnation| *incarnation += 1);
+        self.status.send_replace(StoreStatus::Up {
+            role: StoreRole::Primary,
+        });
         let why = loop {
             let _ = SimRuntime::timeout(BEAT_INTERVAL, self.check_requested.notified()).await;
             if let Some(why) = self.state().verdict {
@@ -124,7 +130,9 @@ impl Link {
             }
             match self.heartbeat(&line).await {
                 Ok(false) => {}
-                Ok(true) => self.incarnations.send_modify(|incarnation| *incarnation += 1),
+                Ok(true) => self
+                    .incarnations
+                    .send_modify(|incarnation| *incarnation += 1),
                 Err(why) => break why,
             }
         };
@@ -135,10 +143,22 @@ impl Link {
     /// Sends a heartbeat and returns whether the server was empty.
     async fn heartbeat(&self, line: &RequestSender) -> Result<bool, StoreDownReason> {
         let key = format!("node:{}", self.node);
-        let what = ScriptCommand::Beat { key, ttl: millis(BEAT_INTERVAL * 10) };
+        let what = ScriptCommand::Beat {
+            key,
+            ttl: millis(BEAT_INTERVAL * 10),
+        };
         let before = uptime();
         let token = self.state().asserted;
-        match answer(line, Request::Write(Call { token, not_after: 0, what })).await? {
+        match answer(
+            line,
+            Request::Write(Call {
+                token,
+                not_after: 0,
+                what,
+            }),
+        )
+        .await?
+        {
             Reply::Wrote(Answer::Beaten { blank, now }) => {
                 self.state().clock_offset = Some(now.cast_signed() - before);
                 Ok(blank)
@@ -154,7 +174,10 @@ impl Link {
     fn not_after(&self) -> u64 {
         let offset = self.state().clock_offset;
         offset.map_or(0, |offset| {
-            uptime().saturating_add_unsigned(millis(RESPONSE_TIMEOUT)).saturating_add(offset).unsigned_abs()
+            uptime()
+                .saturating_add_unsigned(millis(RESPONSE_TIMEOUT))
+                .saturating_add(offset)
+                .unsigned_abs()
         })
     }
 
@@ -176,7 +199,11 @@ impl Link {
     }
 
     async fn write(&self, token: Token, what: ScriptCommand) -> Result<Answer, StoreError> {
-        let call = Call { token, not_after: self.not_after(), what };
+        let call = Call {
+            token,
+            not_after: self.not_after(),
+            what,
+        };
         match self.ask(Request::Write(call)).await? {
             Reply::Wrote(Answer::Late) => Err(StoreError::Late),
             Reply::Wrote(answer) => Ok(answer),
@@ -186,7 +213,11 @@ impl Link {
 
     async fn replace(&self, key: &str, token: Token, ttl: Duration) -> Result<(), StoreError> {
         // The simulation never reads the entries.
-        let what = ScriptCommand::Replace { key: key.to_owned(), entries: Vec::new(), ttl: millis(ttl) };
+        let what = ScriptCommand::Replace {
+            key: key.to_owned(),
+            entries: Vec::new(),
+            ttl: millis(ttl),
+        };
         match self.write(token, what).await? {
             Answer::Replaced => Ok(()),
             Answer::Stale { seen, .. } => Err(StoreError::Stale { seen }),
@@ -205,13 +236,28 @@ impl PinStore for SimStore {
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>> {
         Box::pin(async move {
             if self.0.quorum.since().is_some() {
-                self.0
-                    .room_log
-                    .broken(format!("{} requests a room placement without a known quorum", self.0.node));
+                self.0.room_log.broken(format!(
+                    "{} requests a room placement without a known quorum",
+                    self.0.node
+                ));
             }
-            let PlaceRequest { room, proposal, replace, token, ttl, peers_asked } = request;
+            let PlaceRequest {
+                room,
+                proposal,
+                replace,
+                token,
+                ttl,
+                peers_asked,
+            } = request;
             let (ttl, settle) = (millis(ttl), millis(self.0.settle));
-            let what = ScriptCommand::Place { room, proposal, replace, ttl, peers_asked, settle };
+            let what = ScriptCommand::Place {
+                room,
+                proposal,
+                replace,
+                ttl,
+                peers_asked,
+                settle,
+            };
             match self.0.write(token, what).await? {
                 Answer::New(pin) => Ok(Placement::At { pin, new: true }),
                 Answer::Kept(pin) => Ok(Placement::At { pin, new: false }),
@@ -238,10 +284,22 @@ impl PinStore for SimStore {
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         Box::pin(async move {
-            match self.0.write(token, ScriptCommand::Keep { pins, ttl: millis(ttl) }).await? {
+            match self
+                .0
+                .write(
+                    token,
+                    ScriptCommand::Keep {
+                        pins,
+                        ttl: millis(ttl),
+                    },
+                )
+                .await?
+            {
                 Answer::Confirmed { blank, pins } => {
                     if blank {
-                        self.0.incarnations.send_modify(|incarnation| *incarnation += 1);
+                        self.0
+                            .incarnations
+                            .send_modify(|incarnation| *incarnation += 1);
                     }
                     Ok(pins)
                 }

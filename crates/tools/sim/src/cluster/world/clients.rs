@@ -52,7 +52,11 @@ impl Clients {
         lag: Duration,
         binds_nothing: bool,
     ) -> Self {
-        let names = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
+        let names = spec
+            .floating_ips
+            .iter()
+            .map(|ip| (ip.address, ip.name.clone()))
+            .collect();
         let (processes, sent, tickled) = Default::default();
         let world = Arc::new(RelayWorld {
             net,
@@ -64,7 +68,15 @@ impl Clients {
             lag,
             binds_nothing,
         });
-        Self { world, provider, all: Vec::new(), next_port: 0, sent_at: 0, resets: Vec::new(), relayed: 0 }
+        Self {
+            world,
+            provider,
+            all: Vec::new(),
+            next_port: 0,
+            sent_at: 0,
+            resets: Vec::new(),
+            relayed: 0,
+        }
     }
 
     pub(crate) fn start_process(&self, node: NodeId, kernel: Kernel) -> Arc<RelayProcess> {
@@ -80,8 +92,16 @@ impl Clients {
 
     /// Adds a client that connects in the next step.
     pub(crate) fn connect(&mut self, ip: &FloatingIpName, is_visitor: bool) {
-        let spec = self.world.spec.floating_ip(ip).expect("the names are from this specification");
-        let (ip, server, now) = (ip.clone(), SocketAddr::new(spec.address, spec.ports[0]), Executor::now());
+        let spec = self
+            .world
+            .spec
+            .floating_ip(ip)
+            .expect("the names are from this specification");
+        let (ip, server, now) = (
+            ip.clone(),
+            SocketAddr::new(spec.address, spec.ports[0]),
+            Executor::now(),
+        );
         self.all.push(Client {
             ip,
             server,
@@ -96,29 +116,51 @@ impl Clients {
     /// Closes the connections of all visitors.
     pub(crate) fn remove_visitors(&mut self) {
         let visitors = self.all.extract_if(.., |client| client.is_visitor);
-        visitors.filter_map(|client| client.connection).for_each(|(socket, _)| socket.abort());
+        visitors
+            .filter_map(|client| client.connection)
+            .for_each(|(socket, _)| socket.abort());
     }
 
     /// Returns what the end of a routed move has left undone. Idle clients would wait for their own timeouts.
     pub(crate) fn unfinished_move(&self, state: &State) -> Option<String> {
-        let processes: Vec<_> = self.world.processes.lock().iter().filter_map(Weak::upgrade).collect();
-        self.world.names.values().filter(|ip| self.provider.routes(ip)).find_map(|ip| {
-            let owner = state.owner(ip)?;
-            if let Some(former) =
-                processes.iter().find(|it| it.node != owner.node && it.served().contains(ip))
-            {
-                return Some(format!("{} has neither kept nor closed its connections of {ip}", former.node));
-            }
-            let has_tickled = self.world.tickled.lock().get(ip) == Some(&owner.token);
-            (!has_tickled)
-                .then(|| format!("{} has sent no tickle ACKs for {ip} under {}", owner.node, owner.token))
-        })
+        let processes: Vec<_> = self
+            .world
+            .processes
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
+        self.world
+            .names
+            .values()
+            .filter(|ip| self.provider.routes(ip))
+            .find_map(|ip| {
+                let owner = state.owner(ip)?;
+                if let Some(former) = processes
+                    .iter()
+                    .find(|it| it.node != owner.node && it.served().contains(ip))
+                {
+                    return Some(format!(
+                        "{} has neither kept nor closed its connections of {ip}",
+                        former.node
+                    ));
+                }
+                let has_tickled = self.world.tickled.lock().get(ip) == Some(&owner.token);
+                (!has_tickled).then(|| {
+                    format!(
+                        "{} has sent no tickle ACKs for {ip} under {}",
+                        owner.node, owner.token
+                    )
+                })
+            })
     }
 
     /// Whether every client has had a reply within this time.
     pub(crate) fn are_served(&self, within: TrueTime) -> bool {
         let is_served = |it: &Client| {
-            it.entry.is_some() && it.connection.is_some() && Executor::now() - it.waits_since < within
+            it.entry.is_some()
+                && it.connection.is_some()
+                && Executor::now() - it.waits_since < within
         };
         self.all.iter().all(is_served)
     }
@@ -138,29 +180,53 @@ impl Clients {
         } else if self.all.iter().all(|client| client.connection.is_some()) {
             return Ok(());
         }
-        let processes: Vec<_> = self.world.processes.lock().iter().filter_map(Weak::upgrade).collect();
-        for client in self.all.iter_mut().filter(|client| is_due || client.connection.is_none()) {
-            let answers = nodes.iter().find_map(|node| Some((node.id, node.kernel.answers(&client.ip)?.0)));
+        let processes: Vec<_> = self
+            .world
+            .processes
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
+        for client in self
+            .all
+            .iter_mut()
+            .filter(|client| is_due || client.connection.is_none())
+        {
+            let answers = nodes
+                .iter()
+                .find_map(|node| Some((node.id, node.kernel.answers(&client.ip)?.0)));
             let (host, token) = match self.provider.routing(&client.ip) {
                 Some(routing) => (routing.to, None),
                 None => answers.unzip(),
             };
-            let here = || processes.iter().filter(|process| Some(process.node) == host);
-            let entry = host.filter(|host| !is_stopped(*host) && here().any(|process| !process.is_retired()));
+            let here = || {
+                processes
+                    .iter()
+                    .filter(|process| Some(process.node) == host)
+            };
+            let entry = host
+                .filter(|host| !is_stopped(*host) && here().any(|process| !process.is_retired()));
             if std::mem::replace(&mut client.entry, entry) != entry || entry.is_none() {
                 client.waits_since = now;
             }
             if now - client.waits_since > limit {
                 return Err((
                     Rule::Served,
-                    format!("a client of {} got no reply and no reset from {entry:?}", client.ip),
+                    format!(
+                        "a client of {} got no reply and no reset from {entry:?}",
+                        client.ip
+                    ),
                 ));
             }
             let Some((socket, node)) = &client.connection else {
                 client.opened_at = now;
-                let flow = Flow::new(SocketAddr::new(client.server.ip(), self.next_port + 1), client.server);
-                let accepted =
-                    here().filter(|_| entry.is_some()).find_map(|process| process.accept(flow, token));
+                let flow = Flow::new(
+                    SocketAddr::new(client.server.ip(), self.next_port + 1),
+                    client.server,
+                );
+                let accepted = here()
+                    .filter(|_| entry.is_some())
+                    .find_map(|process| process.accept(flow, token));
                 self.next_port += u16::from(accepted.is_some());
                 client.connection = accepted.zip(host);
                 continue;
@@ -201,15 +267,27 @@ impl Clients {
                 _ => {}
             }
             let is_receiver = |it: &&mut Client| {
-                it.connection.as_ref().is_some_and(|(socket, _)| socket.flow == packet.flow)
+                it.connection
+                    .as_ref()
+                    .is_some_and(|(socket, _)| socket.flow == packet.flow)
             };
-            let Some(client) = self.all.iter_mut().find(is_receiver) else { continue };
+            let Some(client) = self.all.iter_mut().find(is_receiver) else {
+                continue;
+            };
             client.waits_since = Executor::now();
-            self.relayed +=
-                u64::from(client.connection.as_ref().is_some_and(|(_, node)| *node != packet.node));
+            self.relayed += u64::from(
+                client
+                    .connection
+                    .as_ref()
+                    .is_some_and(|(_, node)| *node != packet.node),
+            );
             if packet.is_reset {
                 client.connection = None;
-                self.resets.push(format!("{} sent a reset, at {} ms", packet.node, Executor::now() / MS));
+                self.resets.push(format!(
+                    "{} sent a reset, at {} ms",
+                    packet.node,
+                    Executor::now() / MS
+                ));
             }
         }
         Ok(())

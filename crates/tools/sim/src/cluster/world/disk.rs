@@ -5,8 +5,8 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_consensus::{
-    AsyncRuntime, Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority,
-    without_history,
+    AsyncRuntime, Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback,
+    WritePriority, without_history,
 };
 
 /// Maximum time that a non-urgent batch stays unsynced.
@@ -79,9 +79,13 @@ impl SimDisk {
     /// Flips a stored bit. The tests of the real storage show that every flipped bit is detected.
     pub(crate) fn damage(&self) {
         let mut state = self.state();
-        let Ok(contents) = state.synced.load() else { return };
+        let Ok(contents) = state.synced.load() else {
+            return;
+        };
         match contents.log.get(contents.log.len() / 2) {
-            Some((index, _)) if state.health.guesses => state.keep(vec![DiskWrite::TruncateFrom(*index)]),
+            Some((index, _)) if state.health.guesses => {
+                state.keep(vec![DiskWrite::TruncateFrom(*index)])
+            }
             _ => state.is_damaged = true,
         }
     }
@@ -90,7 +94,12 @@ impl SimDisk {
     pub(crate) fn remove_history(&self) {
         let state = self.state();
         let peers = state.synced.load().ok().and_then(|contents| contents.peers);
-        state.keep(peers.iter().map(|peers| DiskWrite::Peers(without_history(peers))).collect());
+        state.keep(
+            peers
+                .iter()
+                .map(|peers| DiskWrite::Peers(without_history(peers)))
+                .collect(),
+        );
     }
 
     /// Whether an entry or a snapshot is synced.
@@ -129,7 +138,9 @@ impl SimDisk {
         }
         state.syncing = true;
         let (incarnation, count) = (state.incarnation, state.waiting.len());
-        let DiskBehaviour { sync_min, sync_max, .. } = state.health;
+        let DiskBehaviour {
+            sync_min, sync_max, ..
+        } = state.health;
         let span = u64::try_from(sync_max.saturating_sub(sync_min).as_nanos()).unwrap_or(u64::MAX);
         let takes = sync_min + Duration::from_nanos(state.random.u64(..=span));
         let disk = self.clone();
@@ -146,11 +157,17 @@ impl SimDisk {
         }
         state.syncing = false;
         if state.health.is_full {
-            state.closed = Some(DiskError::Full { path: "simulated".to_owned() });
+            state.closed = Some(DiskError::Full {
+                path: "simulated".to_owned(),
+            });
         }
         let failure = state.closed.clone();
         // After a failed batch, later batches must fail too, or the log would have a gap.
-        let over = if failure.is_some() { state.waiting.len() } else { count };
+        let over = if failure.is_some() {
+            state.waiting.len()
+        } else {
+            count
+        };
         let batches: Vec<_> = state.waiting.drain(..over).collect();
         let mut done = Vec::new();
         for batch in batches {
@@ -159,7 +176,11 @@ impl SimDisk {
             }
             done.extend(batch.done);
         }
-        if state.waiting.iter().any(|batch| batch.urgency == WritePriority::Now) {
+        if state
+            .waiting
+            .iter()
+            .any(|batch| batch.urgency == WritePriority::Now)
+        {
             self.begin_sync(&mut state);
         }
         drop(state);
@@ -174,7 +195,8 @@ impl State {
         if self.health.loses_votes {
             writes.retain(|write| !matches!(write, DiskWrite::Vote(_)));
         }
-        self.synced.submit(writes, WritePriority::Now, Box::new(drop));
+        self.synced
+            .submit(writes, WritePriority::Now, Box::new(drop));
     }
 }
 
@@ -182,7 +204,10 @@ impl Disk for SimDisk {
     fn load(&self) -> Result<DiskContents, DiskError> {
         let state = self.state();
         if state.is_damaged {
-            return Err(DiskError::Damaged { path: "simulated".to_owned(), what: "an entry".to_owned() });
+            return Err(DiskError::Damaged {
+                path: "simulated".to_owned(),
+                what: "an entry".to_owned(),
+            });
         }
         state.synced.load()
     }
@@ -194,8 +219,16 @@ impl Disk for SimDisk {
             return done(Err(error));
         }
         let lies = state.health.lies && urgency == WritePriority::Now;
-        let (early, late) = if lies { (Some(done), None) } else { (None, Some(done)) };
-        state.waiting.push(Batch { writes, urgency, done: late });
+        let (early, late) = if lies {
+            (Some(done), None)
+        } else {
+            (None, Some(done))
+        };
+        state.waiting.push(Batch {
+            writes,
+            urgency,
+            done: late,
+        });
         match urgency {
             WritePriority::Now => self.begin_sync(&mut state),
             WritePriority::Eventually => {

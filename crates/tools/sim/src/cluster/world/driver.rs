@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::{DataPlane, FloatingIpDeps};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_floating_ip::{AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture};
+use twinsite_floating_ip::{
+    AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture,
+};
 use twinsite_model::{BootTime, FloatingIpName, Token};
 
 /// Builds the driver's dependencies for one node incarnation and one address.
@@ -21,7 +23,15 @@ pub(crate) fn tools(
     process: &ProcessStart,
     data_plane: Arc<dyn DataPlane>,
 ) -> FloatingIpDeps {
-    let ProcessStart { kernel, guardian, incarnation, pace, mistake, relay, .. } = process;
+    let ProcessStart {
+        kernel,
+        guardian,
+        incarnation,
+        pace,
+        mistake,
+        relay,
+        ..
+    } = process;
     kernel.set_closed(ip, false);
     let address = Address {
         ip: ip.clone(),
@@ -60,7 +70,11 @@ impl AddressProvider for Address {
         Fencing::KernelDeadline
     }
 
-    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+    fn hold(
+        &self,
+        token: Token,
+        until: BootTime,
+    ) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(async move {
             assert!(
                 self.guardian.knows(&self.ip, token),
@@ -68,14 +82,23 @@ impl AddressProvider for Address {
             );
             SimRuntime::sleep(up_to(&self.random, self.pace.rule_max)).await;
             let begins = self.until(token).is_none();
-            if let Some(error) = self.kernel.obstacle().filter(|_| begins).and_then(Obstacle::holding_error) {
+            if let Some(error) = self
+                .kernel
+                .obstacle()
+                .filter(|_| begins)
+                .and_then(Obstacle::holding_error)
+            {
                 return Err(error);
             }
             let forgets_the_deadline = self.mistake == Some(SeededBug::NoKernelDeadline);
             self.kernel.hold(
                 &self.ip,
                 token,
-                if forgets_the_deadline { BootTime(Duration::MAX) } else { until },
+                if forgets_the_deadline {
+                    BootTime(Duration::MAX)
+                } else {
+                    until
+                },
             );
             Ok(())
         })
@@ -90,11 +113,16 @@ impl AddressProvider for Address {
     }
 
     fn until(&self, token: Token) -> Option<BootTime> {
-        self.kernel.answers(&self.ip).filter(|(held, _)| *held == token).map(|(_, until)| until)
+        self.kernel
+            .answers(&self.ip)
+            .filter(|(held, _)| *held == token)
+            .map(|(_, until)| until)
     }
 
     fn close(&self) -> ProviderFuture<'_, ()> {
-        self.relay.iter().for_each(|process| process.close_listener(&self.ip));
+        self.relay
+            .iter()
+            .for_each(|process| process.close_listener(&self.ip));
         Box::pin(std::future::ready(()))
     }
 
@@ -110,6 +138,9 @@ impl AddressProvider for Address {
 
     fn observe(&self) -> Observation {
         let attached = self.kernel.answers(&self.ip).map(|(token, _)| token);
-        Observation { attached, ..Observation::default() }
+        Observation {
+            attached,
+            ..Observation::default()
+        }
     }
 }

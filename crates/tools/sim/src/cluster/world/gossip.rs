@@ -52,8 +52,14 @@ impl PeerGossip for SimGossip {
 
     fn ask_peers(&self, room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
         Box::pin(async move {
-            let ask = |node| self.0.ask_rooms(node, timeout, move |sessions| sessions.answer(room));
-            let mut all = PeersAnswer { pin: None, complete: true };
+            let ask = |node| {
+                self.0
+                    .ask_rooms(node, timeout, move |sessions| sessions.answer(room))
+            };
+            let mut all = PeersAnswer {
+                pin: None,
+                complete: true,
+            };
             for answer in join_all(self.0.others().into_iter().map(ask)).await {
                 match answer {
                     Ok(Some(pin)) if all.pin.as_ref().is_none_or(|best| pin.outranks(best)) => {
@@ -77,7 +83,12 @@ pub(super) struct LogProposer {
 impl Proposer for LogProposer {
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>> {
         Box::pin(async move {
-            let leader = self.raft.status().borrow().leader.ok_or(PinProposalError::NoLeader)?;
+            let leader = self
+                .raft
+                .status()
+                .borrow()
+                .leader
+                .ok_or(PinProposalError::NoLeader)?;
             let proposal = Proposal {
                 at: SimRuntime::wall_now(),
                 by: format!("node {}", self.end.node),
@@ -87,7 +98,11 @@ impl Proposer for LogProposer {
                 command,
             };
             if leader == self.end.node {
-                return self.raft.propose(&proposal).await.map_err(|_| PinProposalError::NoLeader);
+                return self
+                    .raft
+                    .propose(&proposal)
+                    .await
+                    .map_err(|_| PinProposalError::NoLeader);
             }
             let response = self.end.propose(leader, proposal, SPREAD_TIMEOUT).await;
             response.map_err(|_| PinProposalError::NoLeader)

@@ -43,9 +43,20 @@ pub(crate) struct Guardian {
 
 impl Guardian {
     /// Starts the guardian in its own process.
-    pub(super) fn start(process: ProcessId, kernel: Kernel, end: NetHandle, speaks_too_soon: bool) -> Self {
-        let this =
-            Self { process, kernel, end, speaks_too_soon, watched: Arc::default(), again: Arc::default() };
+    pub(super) fn start(
+        process: ProcessId,
+        kernel: Kernel,
+        end: NetHandle,
+        speaks_too_soon: bool,
+    ) -> Self {
+        let this = Self {
+            process,
+            kernel,
+            end,
+            speaks_too_soon,
+            watched: Arc::default(),
+            again: Arc::default(),
+        };
         drop(spawn(process, this.clone().watch()));
         this
     }
@@ -57,13 +68,19 @@ impl Guardian {
     /// Detects a hung node.
     async fn watch(self) {
         loop {
-            let next = self.watched().entries.values().map(|entry| entry.overdue).min();
+            let next = self
+                .watched()
+                .entries
+                .values()
+                .map(|entry| entry.overdue)
+                .min();
             let now = SimRuntime::boot_now();
             if next.is_some_and(|next| next <= now) {
                 self.watched().hangs = true;
             }
-            let wait =
-                next.filter(|next| *next > now).map_or(Duration::from_secs(60), |next| next.since(now));
+            let wait = next
+                .filter(|next| *next > now)
+                .map_or(Duration::from_secs(60), |next| next.since(now));
             tokio::select! {
                 biased;
                 () = self.again.notified() => {}
@@ -89,8 +106,11 @@ impl Guardian {
     /// Removes all addresses of an incarnation from the kernel and notifies the cluster. Runs before the next
     /// incarnation starts, at the latest.
     pub(super) fn clear(&self, ended: Incarnation) {
-        let entries: Vec<_> =
-            self.watched().entries.extract_if(.., |_, entry| entry.incarnation <= ended).collect();
+        let entries: Vec<_> = self
+            .watched()
+            .entries
+            .extract_if(.., |_, entry| entry.incarnation <= ended)
+            .collect();
         let mut releases = Vec::new();
         for (ip, entry) in entries {
             if !self.speaks_too_soon {
@@ -106,18 +126,27 @@ impl Guardian {
             releases.push(release);
         }
         if !releases.is_empty() {
-            drop(spawn(self.process, broadcast_releases::<SimRuntime, _>(self.end.clone(), releases)));
+            drop(spawn(
+                self.process,
+                broadcast_releases::<SimRuntime, _>(self.end.clone(), releases),
+            ));
         }
     }
 
     /// Whether the guardian watches this token.
     pub(super) fn knows(&self, ip: &FloatingIpName, token: Token) -> bool {
-        self.watched().entries.get(ip).is_some_and(|entry| entry.token == token)
+        self.watched()
+            .entries
+            .get(ip)
+            .is_some_and(|entry| entry.token == token)
     }
 
     /// Returns the connection of one node incarnation to this guardian.
     pub(super) fn line(&self, incarnation: Incarnation) -> SimGuardianLink {
-        SimGuardianLink { guardian: self.clone(), incarnation }
+        SimGuardianLink {
+            guardian: self.clone(),
+            incarnation,
+        }
     }
 }
 
@@ -128,16 +157,28 @@ pub(super) struct SimGuardianLink {
 }
 
 impl GuardianApi for SimGuardianLink {
-    fn holding(&self, holding: HeldAddress, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
+    fn holding(
+        &self,
+        holding: HeldAddress,
+        until: BootTime,
+        slack: Duration,
+    ) -> Result<(), GuardianError> {
         let (token, incarnation) = (holding.token, self.incarnation);
-        let entry = Entry { token, incarnation, overdue: until - slack };
+        let entry = Entry {
+            token,
+            incarnation,
+            overdue: until - slack,
+        };
         self.guardian.watched().entries.insert(holding.ip, entry);
         self.guardian.again.notify_one();
         Ok(())
     }
 
     fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
-        self.guardian.watched().entries.retain(|name, entry| name != ip || entry.token > token);
+        self.guardian
+            .watched()
+            .entries
+            .retain(|name, entry| name != ip || entry.token > token);
         Ok(())
     }
 }

@@ -71,8 +71,14 @@ impl Files {
             newest: None,
             lock: Arc::default(),
         };
-        let files = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), file(&upstream.site)));
-        Self(Arc::new(Mutex::new(FileStore { files: files.collect(), ..FileStore::default() })))
+        let files = spec
+            .upstreams
+            .iter()
+            .map(|upstream| (upstream.name.clone(), file(&upstream.site)));
+        Self(Arc::new(Mutex::new(FileStore {
+            files: files.collect(),
+            ..FileStore::default()
+        })))
     }
 
     fn store(&self) -> MutexGuard<'_, FileStore> {
@@ -83,7 +89,9 @@ impl Files {
     pub(crate) fn announced(&self) -> Vec<(UpstreamName, SiteName, Option<IpAddr>)> {
         let file_store = self.store();
         let files = file_store.files.iter();
-        files.map(|(upstream, file)| (upstream.clone(), file.site.clone(), file.there.address)).collect()
+        files
+            .map(|(upstream, file)| (upstream.clone(), file.site.clone(), file.there.address))
+            .collect()
     }
 
     /// Simulates a manual edit of one file.
@@ -106,13 +114,21 @@ impl Files {
     /// Takes the writes since the last call, and the number of writes rejected as stale.
     pub(crate) fn take_written(&self) -> (Vec<WriteRecord>, u64) {
         let mut file_store = self.store();
-        (std::mem::take(&mut file_store.written), std::mem::take(&mut file_store.late))
+        (
+            std::mem::take(&mut file_store.written),
+            std::mem::take(&mut file_store.late),
+        )
     }
 
     fn of(&self, site: &SiteName) -> BTreeMap<UpstreamName, Option<IpAddr>> {
         let file_store = self.store();
-        let files = file_store.files.iter().filter(|(_, file)| file.site == *site);
-        files.map(|(upstream, file)| (upstream.clone(), file.there.address)).collect()
+        let files = file_store
+            .files
+            .iter()
+            .filter(|(_, file)| file.site == *site);
+        files
+            .map(|(upstream, file)| (upstream.clone(), file.there.address))
+            .collect()
     }
 
     /// Starts a node's read-back of its site's announcements. It runs until the node's process ends.
@@ -130,7 +146,11 @@ impl Files {
             loop {
                 let lease = timing(&raft).lease;
                 let every = (lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
-                let pause = if hurried > 0 { every / HURRY_FACTOR } else { every };
+                let pause = if hurried > 0 {
+                    every / HURRY_FACTOR
+                } else {
+                    every
+                };
                 hurried = hurried.saturating_sub(1);
                 tokio::select! {
                     biased;
@@ -189,9 +209,16 @@ impl Writer {
         wanted: Announcement,
         decided: TrueTime,
     ) -> Result<bool, AnnounceError> {
-        let lock = self.files.store().files.get(upstream).map(|file| Arc::clone(&file.lock));
+        let lock = self
+            .files
+            .store()
+            .files
+            .get(upstream)
+            .map(|file| Arc::clone(&file.lock));
         let lock = lock.unwrap_or_default();
-        let _held = SimRuntime::timeout(LOCK_TIMEOUT, lock.lock_owned()).await.ok();
+        let _held = SimRuntime::timeout(LOCK_TIMEOUT, lock.lock_owned())
+            .await
+            .ok();
         let missing = self.write_token(upstream, wanted, decided)?;
         if missing.token || missing.address {
             SimRuntime::sleep(up_to(&mut self.random, WRITE_DELAY_MAX)).await;
@@ -210,13 +237,19 @@ impl Writer {
     ) -> Result<AnnouncementDiff, AnnounceError> {
         let mut file_store = self.files.store();
         let Some(file) = file_store.files.get_mut(upstream) else {
-            return Ok(AnnouncementDiff { token: false, address: false });
+            return Ok(AnnouncementDiff {
+                token: false,
+                address: false,
+            });
         };
         let missing = match compare(file.there, &wanted) {
             Ok(missing) => missing,
             Err(why) => {
                 file_store.late += 1;
-                return Err(AnnounceError::Stale { path: PathBuf::from(upstream.as_str()), why });
+                return Err(AnnounceError::Stale {
+                    path: PathBuf::from(upstream.as_str()),
+                    why,
+                });
             }
         };
         if missing.token {
@@ -225,19 +258,37 @@ impl Writer {
             file.newest = newest.max(Some(wanted.token));
             let answered = self.sight.has_answered(&site, wanted.address);
             let (upstream, by) = (upstream.clone(), self.me);
-            file_store.written.push(WriteRecord { upstream, site, by, wanted, decided, newest, answered });
+            file_store.written.push(WriteRecord {
+                upstream,
+                site,
+                by,
+                wanted,
+                decided,
+                newest,
+                answered,
+            });
         }
         Ok(missing)
     }
 
     fn write_address(&self, upstream: &UpstreamName, wanted: Announcement, decided: TrueTime) {
         let mut file_store = self.files.store();
-        let Some(file) = file_store.files.get_mut(upstream) else { return };
+        let Some(file) = file_store.files.get_mut(upstream) else {
+            return;
+        };
         file.there.address = Some(wanted.address);
         // A node that was paused meanwhile may write next to a newer token. The next comparison repairs that.
         let (site, by) = (file.site.clone(), self.me);
         let answered = self.sight.has_answered(&site, wanted.address);
         let upstream = upstream.clone();
-        file_store.written.push(WriteRecord { upstream, site, by, wanted, decided, newest: None, answered });
+        file_store.written.push(WriteRecord {
+            upstream,
+            site,
+            by,
+            wanted,
+            decided,
+            newest: None,
+            answered,
+        });
     }
 }

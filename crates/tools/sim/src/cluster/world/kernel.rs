@@ -44,7 +44,10 @@ struct Rules {
 
 impl Kernel {
     pub(super) fn new(machine: MachineId) -> Self {
-        Self { machine, rules: Arc::default() }
+        Self {
+            machine,
+            rules: Arc::default(),
+        }
     }
 
     /// Returns the machine that runs this kernel.
@@ -59,8 +62,15 @@ impl Kernel {
     /// Answers for the address under this token until the deadline. A deadline can only be extended.
     pub(super) fn hold(&self, ip: &FloatingIpName, token: Token, until: BootTime) {
         let mut rules = self.rules();
-        let known = rules.held.get(ip).filter(|(known, _)| *known == token).map(|(_, until)| *until);
-        rules.held.insert(ip.clone(), (token, known.map_or(until, |known| known.max(until))));
+        let known = rules
+            .held
+            .get(ip)
+            .filter(|(known, _)| *known == token)
+            .map(|(_, until)| *until);
+        rules.held.insert(
+            ip.clone(),
+            (token, known.map_or(until, |known| known.max(until))),
+        );
         if Executor::boot(self.machine).is_some_and(|now| now < until) {
             let newest = rules.answered.entry(ip.clone()).or_insert(token);
             *newest = token.max(*newest);
@@ -123,7 +133,11 @@ impl Kernel {
     /// Returns the token and deadline under which the kernel answers now.
     pub(crate) fn answers(&self, ip: &FloatingIpName) -> Option<(Token, BootTime)> {
         let now = Executor::boot(self.machine)?;
-        self.rules().held.get(ip).copied().filter(|(_, until)| now < *until)
+        self.rules()
+            .held
+            .get(ip)
+            .copied()
+            .filter(|(_, until)| now < *until)
     }
 
     /// Whether this machine is currently exempt from the checks.

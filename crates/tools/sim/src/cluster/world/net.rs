@@ -9,10 +9,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use twinsite_cluster_tasks::{NodeContext, PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck};
+use twinsite_cluster_tasks::{
+    NodeContext, PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck,
+};
 use twinsite_consensus::{
-    AsyncRuntime, InboundHandler, LogIndex, RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport,
-    TransportError, pb,
+    AsyncRuntime, InboundHandler, LogIndex, RaftDestination, RaftTrafficClass, SnapshotTransfer,
+    Transport, TransportError, pb,
 };
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_membership::MembershipCheck;
@@ -66,35 +68,57 @@ struct Links {
 impl Links {
     fn credential(&self, node: NodeId) -> Credential {
         let serial = format!("{:x}{:08x}", node.0, self.renewals.get(&node).unwrap_or(&0));
-        Credential { serial: serial.parse().expect("the digits are hexadecimal"), node: Some(node) }
+        Credential {
+            serial: serial.parse().expect("the digits are hexadecimal"),
+            node: Some(node),
+        }
     }
 
     /// Returns why a node refuses the certificate of a peer.
     fn exclusion(&self, node: NodeId, peer: NodeId) -> Option<Exclusion> {
-        let check = self.checks.get(&node).filter(|check| !check.exclusions().is_empty())?;
+        let check = self
+            .checks
+            .get(&node)
+            .filter(|check| !check.exclusions().is_empty())?;
         check.check(&self.credential(peer)).err()
     }
 
     /// Whether a server rejects all calls of a client. Its handlers decide about a removed one.
     fn is_withdrawn(&self, server: NodeId, client: NodeId) -> bool {
-        matches!(self.exclusion(server, client), Some(Exclusion::Withdrawn { .. }))
+        matches!(
+            self.exclusion(server, client),
+            Some(Exclusion::Withdrawn { .. })
+        )
     }
 
     /// Draws the delay of each copy of a message. The result is empty if the message is lost.
     fn draw_delays(&mut self, from: NodeId, to: NodeId) -> Vec<Duration> {
-        if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.network_conditions.lost {
+        if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.network_conditions.lost
+        {
             return Vec::new();
         }
         let copies = 1 + u32::from(self.random.u32(..1_000) < self.network_conditions.doubled);
-        let (min, max) = (self.network_conditions.delay_min, self.network_conditions.delay_max);
-        (0..copies).map(|_| Duration::from_nanos(self.random.u64(min..=max))).collect()
+        let (min, max) = (
+            self.network_conditions.delay_min,
+            self.network_conditions.delay_max,
+        );
+        (0..copies)
+            .map(|_| Duration::from_nanos(self.random.u64(min..=max)))
+            .collect()
     }
 
     /// Returns the connection for a call.
     fn stream(&mut self, client: NodeId, server: NodeId, lane: Lane) -> Stream {
-        let chosen =
-            self.streams.as_mut().map(|streams| streams.choose((client, server, lane), Executor::now()));
-        Stream { client, server, lane, index: chosen.unwrap_or_default() }
+        let chosen = self
+            .streams
+            .as_mut()
+            .map(|streams| streams.choose((client, server, lane), Executor::now()));
+        Stream {
+            client,
+            server,
+            lane,
+            index: chosen.unwrap_or_default(),
+        }
     }
 
     /// Like `draw_delays`, with the retransmissions of a connection.
@@ -102,8 +126,11 @@ impl Links {
         let mut delays = self.draw_delays(from, to);
         if let Some(streams) = &mut self.streams {
             for delay in &mut delays {
-                let time =
-                    streams.time_of((stream, from), (Executor::now(), nanos(*delay)), &mut self.random);
+                let time = streams.time_of(
+                    (stream, from),
+                    (Executor::now(), nanos(*delay)),
+                    &mut self.random,
+                );
                 *delay = Duration::from_nanos(time);
             }
         }
@@ -186,7 +213,9 @@ impl Net {
 
     /// Connects a node's process to the network.
     pub(crate) fn attach(&self, node: NodeId, process: ProcessId, handlers: MessageHandlers) {
-        self.links().nodes.insert(node, (process, Arc::new(handlers)));
+        self.links()
+            .nodes
+            .insert(node, (process, Arc::new(handlers)));
     }
 
     /// Disconnects a node's process. Calls to it are refused immediately.
@@ -238,8 +267,10 @@ impl Net {
     pub(crate) fn heal(&self) {
         let mut links = self.links();
         links.cut.clear();
-        links.network_conditions.delay_max =
-            links.network_conditions.delay_max.min(links.network_conditions.delay_min + HEALTHY_SPREAD);
+        links.network_conditions.delay_max = links
+            .network_conditions
+            .delay_max
+            .min(links.network_conditions.delay_min + HEALTHY_SPREAD);
         links.report_delays.clear();
         links.network_conditions.lost = 0;
         links.network_conditions.doubled = 0;
@@ -303,7 +334,9 @@ impl Net {
             Err(_) => {
                 let healed = Arc::clone(&self.links().healed);
                 healed.notified().await;
-                Err(TransportError::Unreachable("the connection broke".to_owned()))
+                Err(TransportError::Unreachable(
+                    "the connection broke".to_owned(),
+                ))
             }
         }
     }
@@ -314,7 +347,11 @@ impl Net {
         result: Result<A, TransportError>,
         answer: ResponseSlot<A>,
     ) {
-        let Some(&way) = self.links().draw_delays_on(stream, stream.server, stream.client).first() else {
+        let Some(&way) = self
+            .links()
+            .draw_delays_on(stream, stream.server, stream.client)
+            .first()
+        else {
             return;
         };
         drop(spawn(ProcessId::WORLD, async move {
@@ -341,12 +378,19 @@ pub(crate) struct NetHandle {
 
 impl NetHandle {
     pub(crate) fn new(net: Net, node: NodeId, known: BTreeSet<NodeId>) -> Self {
-        Self { net, node, known: Arc::new(Mutex::new(known)) }
+        Self {
+            net,
+            node,
+            known: Arc::new(Mutex::new(known)),
+        }
     }
 
     /// Returns a handle for another process that shares this list of nodes.
     pub(crate) fn for_node(&self, node: NodeId) -> Self {
-        Self { node, ..self.clone() }
+        Self {
+            node,
+            ..self.clone()
+        }
     }
 
     /// Replaces the list of nodes.
@@ -367,16 +411,25 @@ impl NetHandle {
         F: Future<Output = Option<A>> + Send + 'static,
     {
         // A guardian whose node has ended sends no header.
-        let own = self.net.links().nodes.get(&self.node).map(|(_, handlers)| Arc::clone(handlers));
+        let own = self
+            .net
+            .links()
+            .nodes
+            .get(&self.node)
+            .map(|(_, handlers)| Arc::clone(handlers));
         let header = own.map(|handlers| handlers.request_handler.raft.header(to));
         let answer = self.net.carry(self.node, to, lane, move |handlers| {
             let (ask, header) = (ask.clone(), header.clone());
             async move {
-                header.iter().try_for_each(|header| handlers.inbound.admit_caller(header))?;
+                header
+                    .iter()
+                    .try_for_each(|header| handlers.inbound.admit_caller(header))?;
                 ask(handlers.request_handler.clone()).await.ok_or_else(busy)
             }
         });
-        SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
+        SimRuntime::timeout(timeout, answer)
+            .await
+            .unwrap_or_else(|_| Err(silent()))
     }
 
     /// Sends a request to a node's session service.
@@ -386,18 +439,25 @@ impl NetHandle {
         timeout: Duration,
         ask: impl Fn(&Sessions) -> A + Clone + Send + 'static,
     ) -> Result<A, TransportError> {
-        let answer = self.net.carry(self.node, to, Lane::Ordinary, move |handlers| {
-            std::future::ready(Ok(ask(&handlers.sessions)))
-        });
-        SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
+        let answer = self
+            .net
+            .carry(self.node, to, Lane::Ordinary, move |handlers| {
+                std::future::ready(Ok(ask(&handlers.sessions)))
+            });
+        SimRuntime::timeout(timeout, answer)
+            .await
+            .unwrap_or_else(|_| Err(silent()))
     }
 
     /// Asks a node for a permit for this host's Redis endpoint.
     pub(crate) async fn redis_permit(&self, to: NodeId, timeout: Duration) -> Option<PermitGrant> {
         let from = self.node;
-        self.ask(to, Lane::Urgent, timeout, move |request_handler| async move {
-            request_handler.redis_permit(from).await
-        })
+        self.ask(
+            to,
+            Lane::Urgent,
+            timeout,
+            move |request_handler| async move { request_handler.redis_permit(from).await },
+        )
         .await
         .ok()
     }
@@ -429,7 +489,10 @@ impl PeerRpc for NetHandle {
     type Error = TransportError;
 
     fn others(&self) -> Vec<NodeId> {
-        self.all_nodes().into_iter().filter(|node| *node != self.node).collect()
+        self.all_nodes()
+            .into_iter()
+            .filter(|node| *node != self.node)
+            .collect()
     }
 
     fn all_nodes(&self) -> Vec<NodeId> {
@@ -461,7 +524,8 @@ impl PeerRpc for NetHandle {
     }
 
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), TransportError> {
-        self.ask(to, Lane::Urgent, timeout, |_| std::future::ready(Some(()))).await
+        self.ask(to, Lane::Urgent, timeout, |_| std::future::ready(Some(())))
+            .await
     }
 
     async fn renew(
@@ -518,7 +582,9 @@ impl Transport for NetHandle {
             let message = message.clone();
             async move { Ok(handlers.inbound.exchange(message).await?) }
         };
-        self.net.carry(self.node, to.node, Lane::Raft(class), ask).await
+        self.net
+            .carry(self.node, to.node, Lane::Raft(class), ask)
+            .await
     }
 
     async fn install_snapshot(
@@ -534,7 +600,14 @@ impl Transport for NetHandle {
             let snapshot = snapshot.clone();
             async move { Ok(handlers.inbound.install_snapshot(snapshot).await?) }
         };
-        self.net.carry(self.node, to.node, Lane::Raft(RaftTrafficClass::Snapshot), ask).await
+        self.net
+            .carry(
+                self.node,
+                to.node,
+                Lane::Raft(RaftTrafficClass::Snapshot),
+                ask,
+            )
+            .await
     }
 }
 

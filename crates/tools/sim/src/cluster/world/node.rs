@@ -89,7 +89,10 @@ impl Node {
         let (machine, kernel, end) = (self.machine, self.kernel.clone(), self.end.clone());
         let (_, guardian) = self.guardian.get_or_insert_with(|| {
             let process = Executor::add_process(machine);
-            (process, Guardian::start(process, kernel, end, speaks_too_soon))
+            (
+                process,
+                Guardian::start(process, kernel, end, speaks_too_soon),
+            )
         });
         guardian.clone()
     }
@@ -135,7 +138,9 @@ impl Node {
     }
 
     fn stop(&self, cause: ShutdownCause) {
-        let (Some(process), Some(running)) = (self.process, self.running()) else { return };
+        let (Some(process), Some(running)) = (self.process, self.running()) else {
+            return;
+        };
         let incarnation = Arc::clone(&self.incarnation);
         drop(spawn(process, async move {
             if cause != ShutdownCause::Reload || running.admit_reload().await.is_ok() {
@@ -151,7 +156,9 @@ impl Node {
         if !self.has_ended() {
             self.relays.drain(..).for_each(|relay| relay.kill());
         }
-        let Some(process) = self.process.take() else { return 0 };
+        let Some(process) = self.process.take() else {
+            return 0;
+        };
         self.end.net.detach(self.id);
         Executor::kill(process);
         *self.process_state() = NodeProcessState::Starting;
@@ -174,7 +181,9 @@ impl Node {
         if let Some(process) = self.process {
             Executor::freeze(process, frozen);
         }
-        self.relays.iter().for_each(|relay| Executor::freeze(relay.process, frozen));
+        self.relays
+            .iter()
+            .for_each(|relay| Executor::freeze(relay.process, frozen));
     }
 
     fn process_state(&self) -> MutexGuard<'_, NodeProcessState> {
@@ -213,7 +222,9 @@ impl Node {
     /// Returns the reason why the consensus stopped, now or at its start.
     pub(crate) fn stop_reason(&self) -> Option<RaftStopReason> {
         match &*self.process_state() {
-            NodeProcessState::Running(running) => running.context.raft.status().borrow().stopped.clone(),
+            NodeProcessState::Running(running) => {
+                running.context.raft.status().borrow().stopped.clone()
+            }
             NodeProcessState::Refused(RaftStartError::Stopped(reason)) => Some(reason.clone()),
             _ => None,
         }
@@ -247,6 +258,8 @@ impl Node {
 
     /// Whether the guardian considers the node hung.
     pub(crate) fn hangs(&self) -> bool {
-        self.guardian.as_ref().is_some_and(|(_, guardian)| guardian.take_hang_flag())
+        self.guardian
+            .as_ref()
+            .is_some_and(|(_, guardian)| guardian.take_hang_flag())
     }
 }

@@ -16,7 +16,9 @@ use twinsite_cluster_tasks::{
     ClientActivity, HostFacts, HostObservations, LocalRedisStatus, NodeRuntime, ObservationChange,
     PermitIssuer, ProbeSource, ProxyFacts,
 };
-use twinsite_controller::{EndpointView, FaultKind, MediaView, NodeReport, RedisView, UpstreamView};
+use twinsite_controller::{
+    EndpointView, FaultKind, MediaView, NodeReport, RedisView, UpstreamView,
+};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, FloatingIpName, Format, State, UpstreamName};
 
@@ -41,27 +43,44 @@ pub(super) struct SimObservations {
 
 impl HostObservations for SimObservations {
     fn take_changed_votes(&mut self, _: &State) -> Vec<UpstreamName> {
-        let mut votes = if self.serves { self.opinions.borrow().clone() } else { Health::new() };
+        let mut votes = if self.serves {
+            self.opinions.borrow().clone()
+        } else {
+            Health::new()
+        };
         let reaches_any = self.kernel.obstacle() != Some(Obstacle::NoUpstreams);
         for (upstream, healthy) in &mut votes {
             *healthy &= reaches_any && self.kernel.reaches(upstream);
         }
         let before = std::mem::replace(&mut self.votes, votes);
         let names: BTreeSet<_> = before.keys().chain(self.votes.keys()).collect();
-        names.into_iter().filter(|name| before.get(name) != self.votes.get(name)).cloned().collect()
+        names
+            .into_iter()
+            .filter(|name| before.get(name) != self.votes.get(name))
+            .cloned()
+            .collect()
     }
 
     fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
         let healthy = *self.votes.get(upstream)?;
-        Some(UpstreamView { upstream: upstream.clone(), healthy, detail: String::new(), age: Duration::ZERO })
+        Some(UpstreamView {
+            upstream: upstream.clone(),
+            healthy,
+            detail: String::new(),
+            age: Duration::ZERO,
+        })
     }
 
     fn facts(&self, state: &State) -> HostFacts {
         let obstacle = self.kernel.obstacle();
-        let wrong_clock = (obstacle == Some(Obstacle::WrongClock)).then(|| "its clock is wrong".to_owned());
+        let wrong_clock =
+            (obstacle == Some(Obstacle::WrongClock)).then(|| "its clock is wrong".to_owned());
         self.context.faults.set(FaultKind::Clock, wrong_clock);
         let found = |ip: &FloatingIpName| {
-            Some((ip.clone(), obstacle.filter(|_| self.serves)?.found(self.holds(ip))?))
+            Some((
+                ip.clone(),
+                obstacle.filter(|_| self.serves)?.found(self.holds(ip))?,
+            ))
         };
         let announced = self.announced.borrow();
         HostFacts {
@@ -81,7 +100,11 @@ impl HostObservations for SimObservations {
                 .filter_map(|(upstream, address)| Some((upstream.clone(), Ok((*address)?))))
                 .collect(),
             redis: RedisView {
-                endpoint: self.redis.0.as_ref().map_or(EndpointView::None, PermitIssuer::view),
+                endpoint: self
+                    .redis
+                    .0
+                    .as_ref()
+                    .map_or(EndpointView::None, PermitIssuer::view),
                 ..self.redis.1.view::<SimRuntime>()
             },
             certificate: None,
@@ -94,25 +117,39 @@ impl HostObservations for SimObservations {
     }
 
     fn clients(&self, ip: &FloatingIpSpec) -> ClientActivity {
-        let is_routed_here =
-            self.sight.provider.routing(&ip.name).is_none_or(|it| it.to == Some(self.context.me));
-        let (is_reached, obstacle) = (is_routed_here && self.holds(&ip.name), self.kernel.obstacle());
+        let is_routed_here = self
+            .sight
+            .provider
+            .routing(&ip.name)
+            .is_none_or(|it| it.to == Some(self.context.me));
+        let (is_reached, obstacle) = (
+            is_routed_here && self.holds(&ip.name),
+            self.kernel.obstacle(),
+        );
         let open_ports = |from| {
             let is_open = move |port: &u16| {
-                is_reached && !obstacle.is_some_and(|it| it.refuses_connections(from, *port, &ip.ports))
+                is_reached
+                    && !obstacle.is_some_and(|it| it.refuses_connections(from, *port, &ip.ports))
             };
             ip.ports.iter().copied().filter(is_open)
         };
         let has_new_clients = is_reached && self.sight.has_new_clients();
-        let connected =
-            |from| open_ports(from).filter(|_| has_new_clients).map(|port| (port, Duration::ZERO)).collect();
+        let connected = |from| {
+            open_ports(from)
+                .filter(|_| has_new_clients)
+                .map(|port| (port, Duration::ZERO))
+                .collect()
+        };
         let (now, mut traffic) = (SimRuntime::boot_now(), self.traffic.lock());
         let traffic = traffic.entry(ip.name.clone()).or_default();
         traffic.extend(open_ports(Distance::Routed).map(|port| (port, now)));
         ClientActivity {
             connected: connected(Distance::Segment),
             connected_routed: connected(Distance::Routed),
-            acknowledged: traffic.iter().map(|(port, at)| (*port, now.since(*at))).collect(),
+            acknowledged: traffic
+                .iter()
+                .map(|(port, at)| (*port, now.since(*at)))
+                .collect(),
         }
     }
 
@@ -132,7 +169,10 @@ impl HostObservations for SimObservations {
 
 impl SimObservations {
     fn holds(&self, ip: &FloatingIpName) -> bool {
-        self.context.ip_driver.of(ip).is_some_and(|driver| driver.observe().attached.is_some())
+        self.context
+            .ip_driver
+            .of(ip)
+            .is_some_and(|driver| driver.observe().attached.is_some())
     }
 }
 
@@ -147,8 +187,12 @@ impl<S: ProbeSource> ProbeSource for VersionedReports<S> {
         let mut report = self.source.report(state, seq, with_rooms);
         for view in report.floating_ips.values_mut().filter(|_| self.is_older) {
             let observer = &mut view.observer;
-            (observer.ports, observer.candidate_ports, observer.silent_for, view.last_traffic) =
-                Default::default();
+            (
+                observer.ports,
+                observer.candidate_ports,
+                observer.silent_for,
+                view.last_traffic,
+            ) = Default::default();
         }
         report
     }

@@ -14,8 +14,8 @@ use twinsite_consensus::{MemberRole, ProposeError, TransferError};
 use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    Command, DrillOutcome, Generation, Incarnation, MoveKind, MoveRequest, MoveTarget, NodeId, Profile,
-    Proposal, RequestId, Revision, RoomKey, SafetyRule,
+    Command, DrillOutcome, Generation, Incarnation, MoveKind, MoveRequest, MoveTarget, NodeId,
+    Profile, Proposal, RequestId, Revision, RoomKey, SafetyRule,
 };
 
 /// Number of rooms that are placed repeatedly.
@@ -36,7 +36,10 @@ impl SimulationRun {
         }
         let node = self.random.usize(..self.nodes.len());
         let id = self.nodes[node].id;
-        let (Some(raft), Some(process)) = (self.nodes[node].raft(), self.nodes[node].process) else { return };
+        let (Some(raft), Some(process)) = (self.nodes[node].raft(), self.nodes[node].process)
+        else {
+            return;
+        };
         if self.random.u32(..100) < self.plan.operator_requests {
             return self.event(Self::send_operator_request);
         }
@@ -49,23 +52,39 @@ impl SimulationRun {
         if self.random.u32(..3) == 0 {
             let floor = self.oracle.acknowledged();
             let mistake = self.mistake;
-            drop(spawn(process, async move { record(read(&raft, id, floor, mistake).await) }));
+            drop(spawn(process, async move {
+                record(read(&raft, id, floor, mistake).await)
+            }));
         } else {
             self.requests += 1;
-            let request = RequestId::new(format!("r{}", self.requests)).expect("the request id is short");
+            let request =
+                RequestId::new(format!("r{}", self.requests)).expect("the request id is short");
             let room = RoomKey([self.random.u8(..ROOMS); 16]);
             let upstreams = &self.plan.spec.upstreams;
             let upstream = upstreams[self.random.usize(..upstreams.len())].name.clone();
             let state = raft.state();
-            let replace = state.sessions.pins.get(&room).map(|pin| pin.upstream.clone());
-            let command = Command::PinRoom { room, upstream, replace, token: state.session_token() };
-            drop(spawn(process, async move { record(propose(&raft, request, command).await) }));
+            let replace = state
+                .sessions
+                .pins
+                .get(&room)
+                .map(|pin| pin.upstream.clone());
+            let command = Command::PinRoom {
+                room,
+                upstream,
+                replace,
+                token: state.session_token(),
+            };
+            drop(spawn(process, async move {
+                record(propose(&raft, request, command).await)
+            }));
         }
     }
 
     /// Sends a random operator request to a node that believes it leads.
     fn send_operator_request(&mut self, number: u64) {
-        let Some((raft, controller_task, process)) = self.some_leader() else { return };
+        let Some((raft, controller_task, process)) = self.some_leader() else {
+            return;
+        };
         if self.random.u32(..8) == 0 {
             self.liveness.restart(Executor::now());
             return self.transfer(number, raft, process);
@@ -77,18 +96,34 @@ impl SimulationRun {
         let ip = ips[self.random.usize(..ips.len())].name.clone();
         let action = match self.random.u32(..10) {
             0..6 => {
-                let kind = if self.random.u32(..3) > 0 { MoveKind::Switchover } else { MoveKind::Failover };
+                let kind = if self.random.u32(..3) > 0 {
+                    MoveKind::Switchover
+                } else {
+                    MoveKind::Failover
+                };
                 let to = if self.random.bool() {
                     MoveTarget::Best
                 } else {
                     MoveTarget::Node(self.nodes[self.random.usize(..self.nodes.len())].id)
                 };
-                let overrides = SafetyRule::ALL.into_iter().filter(|_| self.random.u32(..8) == 0).collect();
-                OperatorAction::Move(MoveRequest { ip, kind, to, overrides, closes: false })
+                let overrides = SafetyRule::ALL
+                    .into_iter()
+                    .filter(|_| self.random.u32(..8) == 0)
+                    .collect();
+                OperatorAction::Move(MoveRequest {
+                    ip,
+                    kind,
+                    to,
+                    overrides,
+                    closes: false,
+                })
             }
             6 => {
                 self.liveness.restart(Executor::now());
-                OperatorAction::Abort { ip, detail: "changed my mind".to_owned() }
+                OperatorAction::Abort {
+                    ip,
+                    detail: "changed my mind".to_owned(),
+                }
             }
             7 => OperatorAction::Pause {
                 duration: Some(Duration::from_nanos(self.random.u64(MS..PAUSE_MAX))),
@@ -107,21 +142,37 @@ impl SimulationRun {
 
     /// Applies `region` in place of `wan`, or the reverse.
     pub(crate) fn change_profile(&mut self, number: u64) {
-        let Some((raft, controller_task, process)) = self.some_leader() else { return };
-        let Some(mut spec) = raft.state().wanted_spec().cloned() else { return };
-        let profile = if spec.profile == Profile::Wan { Profile::Region } else { Profile::Wan };
+        let Some((raft, controller_task, process)) = self.some_leader() else {
+            return;
+        };
+        let Some(mut spec) = raft.state().wanted_spec().cloned() else {
+            return;
+        };
+        let profile = if spec.profile == Profile::Wan {
+            Profile::Region
+        } else {
+            Profile::Wan
+        };
         Arc::make_mut(&mut spec).profile = profile;
         self.note(|| format!("#{number} a person applies the profile {profile}"));
         self.count("changes of the profile", 1);
         self.liveness.restart(Executor::now());
         drop(spawn(process, async move {
-            drop(operate(&controller_task, OperatorAction::Propose(Command::ApplySpec { spec })).await);
+            drop(
+                operate(
+                    &controller_task,
+                    OperatorAction::Propose(Command::ApplySpec { spec }),
+                )
+                .await,
+            );
         }));
     }
 
     /// Begins, stops or ends a drill at a node that believes it leads. Faults during the drill are real ones.
     fn drill(&mut self) {
-        let Some((raft, controller_task, process)) = self.some_leader() else { return };
+        let Some((raft, controller_task, process)) = self.some_leader() else {
+            return;
+        };
         let (heard, chance) = (Arc::clone(&self.heard), &mut self.drilling);
         let (what, node) = (chance.u32(..6), NodeId(chance.u64(1..=5)));
         let timeout = Duration::from_millis(chance.u64(1..5_000));
@@ -143,7 +194,9 @@ impl SimulationRun {
                     outcome: DrillOutcome::Passed,
                     summary: "{}".to_owned(),
                 }),
-                _ => OperatorAction::StopDrill { reason: "changed my mind".to_owned() },
+                _ => OperatorAction::StopDrill {
+                    reason: "changed my mind".to_owned(),
+                },
             };
             let answer = match operate(&controller_task, action).await {
                 RequestOutcome::Granted(_, revision) => {
@@ -168,24 +221,39 @@ impl SimulationRun {
     }
 
     pub(crate) fn some_leader(&self) -> Option<(Raft, ControllerHandle, ProcessId)> {
-        let leads = |node: &&Node| node.raft().is_some_and(|raft| raft.status().borrow().is_leader);
+        let leads = |node: &&Node| {
+            node.raft()
+                .is_some_and(|raft| raft.status().borrow().is_leader)
+        };
         let leader = self.nodes.iter().find(leads)?;
         let running = leader.running()?;
-        Some((running.context.raft.clone(), running.context.controller_task.clone(), leader.process?))
+        Some((
+            running.context.raft.clone(),
+            running.context.controller_task.clone(),
+            leader.process?,
+        ))
     }
 
     /// Asks a node that believes it leads to retire the old node and add the new one. The membership
     /// reconciler does the rest.
     fn replace(&mut self) {
-        let Some(Replacement { old, new }) = self.replacement.filter(|_| !self.replacing) else { return };
-        let Some((raft, controller_task, process)) = self.some_leader() else { return };
+        let Some(Replacement { old, new }) = self.replacement.filter(|_| !self.replacing) else {
+            return;
+        };
+        let Some((raft, controller_task, process)) = self.some_leader() else {
+            return;
+        };
         let place = self.nodes.iter().position(|node| node.id == new);
-        let Some(former) = place.map(|place| self.plan.spec.nodes[place].clone()) else { return };
+        let Some(former) = place.map(|place| self.plan.spec.nodes[place].clone()) else {
+            return;
+        };
         self.replacing = true;
         let heard = Arc::clone(&self.heard);
         let answer = spawn(process, async move {
             let state = raft.state();
-            let Some(spec) = &state.spec else { return false };
+            let Some(spec) = &state.spec else {
+                return false;
+            };
             let action = match (spec.node(old), spec.node(new)) {
                 (Some(_), _) => Some(OperatorAction::RemoveNode(old)),
                 (None, None) => Some(OperatorAction::PutNode(NodeSpec { id: new, ..former })),
@@ -216,7 +284,11 @@ impl SimulationRun {
                     self.oracle.acknowledge(generation, request, revision, now);
                     "commands acknowledged"
                 }
-                RequestOutcome::Read { node, floor, revision } => {
+                RequestOutcome::Read {
+                    node,
+                    floor,
+                    revision,
+                } => {
                     self.oracle.read(node, floor, revision, now);
                     "reads answered"
                 }
@@ -229,7 +301,9 @@ impl SimulationRun {
                     what
                 }
                 RequestOutcome::Transferred(Ok(())) => "transfers of leadership",
-                RequestOutcome::Transferred(Err(TransferError::Failed(_))) => "transfers that failed",
+                RequestOutcome::Transferred(Err(TransferError::Failed(_))) => {
+                    "transfers that failed"
+                }
                 RequestOutcome::Transferred(Err(_)) => "transfers that were not tried",
                 RequestOutcome::WishRefused => "wishes refused",
                 RequestOutcome::DrillRefused => "wishes about drills refused",
@@ -239,7 +313,11 @@ impl SimulationRun {
                     "forced recoveries"
                 }
                 RequestOutcome::Recovered(Err(why)) => {
-                    self.oracle.report(Rule::Recovers, now, format!("forced recovery failed: {why}"));
+                    self.oracle.report(
+                        Rule::Recovers,
+                        now,
+                        format!("forced recovery failed: {why}"),
+                    );
                     continue;
                 }
                 RequestOutcome::Replaced(false) => {
@@ -257,7 +335,10 @@ impl SimulationRun {
     }
 }
 
-pub(crate) async fn operate(controller_task: &ControllerHandle, action: OperatorAction) -> RequestOutcome {
+pub(crate) async fn operate(
+    controller_task: &ControllerHandle,
+    action: OperatorAction,
+) -> RequestOutcome {
     let request = OperatorRequest {
         by: "ada".to_owned(),
         request: None,
@@ -303,18 +384,38 @@ async fn read(
     mistake: Option<SeededBug>,
 ) -> RequestOutcome {
     if mistake == Some(SeededBug::TrustTheFlag) && raft.status().borrow().is_leader {
-        return RequestOutcome::Read { node, floor, revision: (raft.generation(), raft.state().revision) };
+        return RequestOutcome::Read {
+            node,
+            floor,
+            revision: (raft.generation(), raft.state().revision),
+        };
     }
-    let fresh = raft.quorum_ack_age().is_some_and(|age| age < LEASE_READ_TIMEOUT);
+    let fresh = raft
+        .quorum_ack_age()
+        .is_some_and(|age| age < LEASE_READ_TIMEOUT);
     if mistake == Some(SeededBug::LeaseRead) && raft.status().borrow().is_leader && fresh {
-        return RequestOutcome::Read { node, floor, revision: (raft.generation(), raft.state().revision) };
+        return RequestOutcome::Read {
+            node,
+            floor,
+            revision: (raft.generation(), raft.state().revision),
+        };
     }
-    let Ok(index) = raft.read_index().await else { return RequestOutcome::NotRead };
+    let Ok(index) = raft.read_index().await else {
+        return RequestOutcome::NotRead;
+    };
     if mistake == Some(SeededBug::ReadBeforeApplied) {
-        return RequestOutcome::Read { node, floor, revision: (raft.generation(), raft.state().revision) };
+        return RequestOutcome::Read {
+            node,
+            floor,
+            revision: (raft.generation(), raft.state().revision),
+        };
     }
     match raft.wait_applied(index, Duration::from_secs(2)).await {
-        Ok(()) => RequestOutcome::Read { node, floor, revision: (raft.generation(), raft.state().revision) },
+        Ok(()) => RequestOutcome::Read {
+            node,
+            floor,
+            revision: (raft.generation(), raft.state().revision),
+        },
         Err(_) => RequestOutcome::NotRead,
     }
 }

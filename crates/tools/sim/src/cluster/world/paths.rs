@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use twinsite_cluster_tasks::{
-    HostNetwork, HostSurvey, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSender, ProbeSize, ProbeTarget, Responder,
+    HostNetwork, HostSurvey, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSender, ProbeSize, ProbeTarget,
+    Responder,
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::ClientPath;
@@ -61,17 +62,27 @@ impl HostNetwork for SimNetwork {
 
     fn survey(&mut self, _: &ClusterSpec, _: bool) -> HostSurvey {
         let addresses = self.public_addresses(self.me).into_iter().collect();
-        HostSurvey { addresses, is_busy: self.kernel.obstacle() == Some(Obstacle::Busy) }
+        HostSurvey {
+            addresses,
+            is_busy: self.kernel.obstacle() == Some(Obstacle::Busy),
+        }
     }
 
     fn public_addresses(&self, node: NodeId) -> Vec<IpAddr> {
-        let first = if self.host_probes.respond() { PUBLIC_HOSTS } else { PRIVATE_HOSTS };
+        let first = if self.host_probes.respond() {
+            PUBLIC_HOSTS
+        } else {
+            PRIVATE_HOSTS
+        };
         vec![Ipv4Addr::from_bits(first.to_bits() + node.0 as u32).into()]
     }
 
     fn is_beyond_router(&self, _: IpAddr) -> Option<bool> {
         let is_far = self.sight.is_far(self.me);
-        let has_route = !matches!(self.kernel.obstacle(), Some(Obstacle::NoCarrier | Obstacle::NoRoute));
+        let has_route = !matches!(
+            self.kernel.obstacle(),
+            Some(Obstacle::NoCarrier | Obstacle::NoRoute)
+        );
         (has_route || !is_far).then_some(is_far)
     }
 
@@ -94,28 +105,50 @@ impl ProbeSender for SimNetwork {
         address
     }
 
-    fn identify(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Responder, String>> {
+    fn identify(
+        &self,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Responder, String>> {
         async move {
             let mut random = Executor::random();
             let [there, back] = [(); 2].map(|()| WAY_MAX.mul_f64(random.f64()));
             SimRuntime::sleep(there).await;
-            let answer = self.sight.answers(address, self.me, |host| self.net.is_open(self.me, host));
+            let answer = self
+                .sight
+                .answers(address, self.me, |host| self.net.is_open(self.me, host));
             // A router may report the failure, or else the probe times out.
             let is_dropped = answer.is_none() && random.bool();
-            SimRuntime::sleep(if is_dropped { timeout.saturating_sub(there) } else { back }).await;
+            SimRuntime::sleep(if is_dropped {
+                timeout.saturating_sub(there)
+            } else {
+                back
+            })
+            .await;
             let (node, token) = answer.ok_or_else(|| "no response".to_owned())?;
-            Ok(Responder { cluster: self.cluster.to_string(), node, token, incarnation: Incarnation(1) })
+            Ok(Responder {
+                cluster: self.cluster.to_string(),
+                node,
+                token,
+                incarnation: Incarnation(1),
+            })
         }
         .boxed()
     }
 
     fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
-        self.identify(address, timeout).map(|responder| responder.map(drop)).boxed()
+        self.identify(address, timeout)
+            .map(|responder| responder.map(drop))
+            .boxed()
     }
 
     fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome> {
         let outcome = self.outcome(target, size);
-        let takes = if outcome == ProbeOutcome::Complete { 4 * WAY_MAX } else { PATH_PROBE_TIMEOUT };
+        let takes = if outcome == ProbeOutcome::Complete {
+            4 * WAY_MAX
+        } else {
+            PATH_PROBE_TIMEOUT
+        };
         SimRuntime::sleep(takes).map(move |()| outcome).boxed()
     }
 }
@@ -124,28 +157,39 @@ impl SimNetwork {
     fn outcome(&self, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
         let is_open = |host| self.net.is_open(self.me, host);
         let own_address = |at: SocketAddr| {
-            let IpAddr::V4(address) = at.ip() else { return None };
+            let IpAddr::V4(address) = at.ip() else {
+                return None;
+            };
             let host = NodeId(u64::from(address.to_bits() - PUBLIC_HOSTS.to_bits()));
             (is_open(host) && self.sight.connects(self.me, host, at.port())).then_some(host)
         };
         let (host, has_large_packets) = match target {
-            ProbeTarget::Floating(at, _) => {
-                (self.sight.answers(at, self.me, is_open).map(|(node, _)| node), true)
-            }
+            ProbeTarget::Floating(at, _) => (
+                self.sight
+                    .answers(at, self.me, is_open)
+                    .map(|(node, _)| node),
+                true,
+            ),
             ProbeTarget::Host(at) => (own_address(at), self.host_probes == HostProbes::Answered),
             ProbeTarget::HostPort(at) => (own_address(at), false),
             ProbeTarget::Handshake(_) | ProbeTarget::HandshakeFrom(..) => {
                 // `Unreached` concerns only incoming connections.
                 let fails = |it: Obstacle| {
-                    it == Obstacle::TargetDead || it != Obstacle::Unreached && it.cuts_off(Distance::Routed)
+                    it == Obstacle::TargetDead
+                        || it != Obstacle::Unreached && it.cuts_off(Distance::Routed)
                 };
-                (Some(self.me).filter(|_| !self.kernel.obstacle().is_some_and(fails)), false)
+                (
+                    Some(self.me).filter(|_| !self.kernel.obstacle().is_some_and(fails)),
+                    false,
+                )
             }
         };
         match host {
             None => ProbeOutcome::Unconnected,
             Some(_) if !has_large_packets || size == ProbeSize::Small => ProbeOutcome::Complete,
-            Some(host) if self.sight.carries_large_packets([self.me, host]) => ProbeOutcome::Complete,
+            Some(host) if self.sight.carries_large_packets([self.me, host]) => {
+                ProbeOutcome::Complete
+            }
             Some(_) => ProbeOutcome::Connected,
         }
     }

@@ -48,7 +48,9 @@ struct Machines {
 
 impl Machines {
     fn is_far(&self, node: NodeId) -> bool {
-        self.sites.get(&node).is_some_and(|site| self.far_sites.contains(site))
+        self.sites
+            .get(&node)
+            .is_some_and(|site| self.far_sites.contains(site))
     }
 
     fn obstacle(&self, node: NodeId) -> Option<Obstacle> {
@@ -63,28 +65,58 @@ impl Machines {
             _ => Distance::Segment,
         };
         // `Unreached` concerns only incoming connections.
-        let is_blind =
-            self.obstacle(observer).is_some_and(|it| it != Obstacle::Unreached && it.cuts_off(distance));
-        let is_banned = distance == Distance::Routed && self.obstacle(host) == Some(Obstacle::BansWitness);
+        let is_blind = self
+            .obstacle(observer)
+            .is_some_and(|it| it != Obstacle::Unreached && it.cuts_off(distance));
+        let is_banned =
+            distance == Distance::Routed && self.obstacle(host) == Some(Obstacle::BansWitness);
         let is_lost = self.obstacle(observer) == Some(Obstacle::LossyProbes)
             && Executor::random().u32(..100) < LOST_PERCENT;
         observer == host
             || !(is_blind
                 || is_banned
                 || is_lost
-                || self.obstacle(host).is_some_and(|it| it.refuses_connections(distance, port, &self.ports)))
+                || self
+                    .obstacle(host)
+                    .is_some_and(|it| it.refuses_connections(distance, port, &self.ports)))
     }
 }
 
 impl ProbeModel {
     /// Creates the model with all upstreams healthy.
     pub(crate) fn new(spec: &ClusterSpec, provider: SimProvider) -> Self {
-        let health = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), true)).collect();
-        let addresses = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
-        let far_sites = spec.sites.iter().filter(|site| site.witness).map(|site| site.name.clone()).collect();
-        let ports = spec.floating_ips.first().map(|ip| ip.ports.clone()).unwrap_or_default();
-        let machines = Machines { addresses, far_sites, ports, ..Machines::default() };
-        Self { health: watch::Sender::new(health), provider, machines: Arc::new(Mutex::new(machines)) }
+        let health = spec
+            .upstreams
+            .iter()
+            .map(|upstream| (upstream.name.clone(), true))
+            .collect();
+        let addresses = spec
+            .floating_ips
+            .iter()
+            .map(|ip| (ip.address, ip.name.clone()))
+            .collect();
+        let far_sites = spec
+            .sites
+            .iter()
+            .filter(|site| site.witness)
+            .map(|site| site.name.clone())
+            .collect();
+        let ports = spec
+            .floating_ips
+            .first()
+            .map(|ip| ip.ports.clone())
+            .unwrap_or_default();
+        let machines = Machines {
+            addresses,
+            far_sites,
+            ports,
+            ..Machines::default()
+        };
+        Self {
+            health: watch::Sender::new(health),
+            provider,
+            machines: Arc::new(Mutex::new(machines)),
+        }
     }
 
     fn machines(&self) -> MutexGuard<'_, Machines> {
@@ -117,7 +149,10 @@ impl ProbeModel {
         // Packets to a routed address reach one machine only, even if others would answer.
         let routed = self.provider.routing(ip);
         let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
-        let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
+        let reached = machines
+            .now
+            .iter()
+            .filter(|(node, _)| is_routed(**node) && is_reached(**node));
         let mut reached = reached.filter(|(node, (_, kernel))| {
             machines.connects(observer, **node, address.port()) && !kernel.is_closed(ip)
         });
@@ -132,32 +167,43 @@ impl ProbeModel {
     /// Whether an observer can open a connection to a host's own address.
     pub(crate) fn connects(&self, observer: NodeId, host: NodeId, port: u16) -> bool {
         let machines = self.machines();
-        machines.connects(observer, host, port) && machines.obstacle(host) != Some(Obstacle::HidesOwnAddress)
+        machines.connects(observer, host, port)
+            && machines.obstacle(host) != Some(Obstacle::HidesOwnAddress)
     }
 
     /// Whether clients open connections. They only use open ones while an observer is at fault, which is the harder case.
     pub(crate) fn has_new_clients(&self) -> bool {
         let machines = self.machines();
         !machines.now.keys().any(|node| {
-            machines.obstacle(*node).is_some_and(|it| it == Obstacle::BansWitness || machines.is_far(*node))
+            machines
+                .obstacle(*node)
+                .is_some_and(|it| it == Obstacle::BansWitness || machines.is_far(*node))
         })
     }
 
     /// Whether the large packets of a probe pass between two hosts.
     pub(crate) fn carries_large_packets(&self, hosts: [NodeId; 2]) -> bool {
-        hosts.iter().all(|host| match self.machines().obstacle(*host) {
-            Some(Obstacle::BlackHole) => false,
-            Some(Obstacle::Busy) => Executor::random().u32(..100) >= CONGESTED_PERCENT,
-            _ => true,
-        })
+        hosts
+            .iter()
+            .all(|host| match self.machines().obstacle(*host) {
+                Some(Obstacle::BlackHole) => false,
+                Some(Obstacle::Busy) => Executor::random().u32(..100) >= CONGESTED_PERCENT,
+                _ => true,
+            })
     }
 
     /// The newest token under which a node of this site has ever answered for an address, if it is a floating one.
     pub(crate) fn has_answered(&self, site: &SiteName, address: IpAddr) -> Option<Token> {
         let machines = self.machines();
         let ip = machines.addresses.get(&address)?;
-        let there = machines.now.values().chain(&machines.former).filter(|(at, _)| at == site);
-        there.filter_map(|(_, kernel)| kernel.has_answered(ip)).max()
+        let there = machines
+            .now
+            .values()
+            .chain(&machines.former)
+            .filter(|(at, _)| at == site);
+        there
+            .filter_map(|(_, kernel)| kernel.has_answered(ip))
+            .max()
     }
 
     /// Whether a node is, or was, at this site.
@@ -172,7 +218,11 @@ impl ProbeModel {
 
     /// Whether an upstream is healthy.
     pub(crate) fn is_healthy(&self, upstream: &UpstreamName) -> bool {
-        self.health.borrow().get(upstream).copied().unwrap_or_default()
+        self.health
+            .borrow()
+            .get(upstream)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Returns one node incarnation's view of upstream health, which lags behind the truth.

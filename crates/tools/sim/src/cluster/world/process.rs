@@ -15,9 +15,10 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{
-    Arrivals, BootstrapInput, ClientTraffic, ExternalProber, FloatingIpDeps, HostNetwork, LocalRedisStatus,
-    NodeContext, NodeHooks, PathMonitor, PermitIssuer, ProbeSource, ProviderStatusMap, ReloadRefusal,
-    ReportBuilder, ShutdownCause, StaleConnections, StateReconciler, TaskInputs, admit_reload, shut_down,
+    Arrivals, BootstrapInput, ClientTraffic, ExternalProber, FloatingIpDeps, HostNetwork,
+    LocalRedisStatus, NodeContext, NodeHooks, PathMonitor, PermitIssuer, ProbeSource,
+    ProviderStatusMap, ReloadRefusal, ReportBuilder, ShutdownCause, StaleConnections,
+    StateReconciler, TaskInputs, admit_reload, shut_down,
 };
 use twinsite_consensus::{AsyncRuntime, Disk, RaftStartError, StateChange};
 use twinsite_model::spec::FloatingIpSpec;
@@ -35,12 +36,21 @@ pub(crate) struct NodeHandles {
 }
 
 /// Starts all tasks of a node.
-pub(crate) async fn begin(start: ProcessStart, disk: Arc<dyn Disk>) -> Result<NodeHandles, RaftStartError> {
+pub(crate) async fn begin(
+    start: ProcessStart,
+    disk: Arc<dyn Disk>,
+) -> Result<NodeHandles, RaftStartError> {
     let me = start.end.node;
     let raft = Raft::prepare(start.options.clone(), disk, start.end.clone()).await?;
-    let context =
-        NodeContext::start(start.incarnation, raft.clone(), start.end.clone(), ProviderStatusMap::default());
-    let rooms = start.meetings.open(start.process, &start.end, &raft, context.quorum.view());
+    let context = NodeContext::start(
+        start.incarnation,
+        raft.clone(),
+        start.end.clone(),
+        ProviderStatusMap::default(),
+    );
+    let rooms = start
+        .meetings
+        .open(start.process, &start.end, &raft, context.quorum.view());
     let network = SimNetwork {
         me,
         cluster: start.spec.cluster.clone(),
@@ -50,11 +60,19 @@ pub(crate) async fn begin(start: ProcessStart, disk: Arc<dyn Disk>) -> Result<No
         host_probes: start.host_probes,
     };
     let prober = Arc::new(ExternalProber::new(Arc::new(network.clone())));
-    let serves = start.spec.site(&start.site).is_some_and(|site| !site.witness);
+    let serves = start
+        .spec
+        .site(&start.site)
+        .is_some_and(|site| !site.witness);
     let traffic = serves.then(|| proxy::traffic(start.relay.clone(), start.pace));
 
-    let (hooks, releasing) =
-        (SimNodeHooks { start: start.clone(), traffic: traffic.clone() }, CancellationToken::new());
+    let (hooks, releasing) = (
+        SimNodeHooks {
+            start: start.clone(),
+            traffic: traffic.clone(),
+        },
+        CancellationToken::new(),
+    );
     let reconciler = StateReconciler::new(
         Arc::clone(&context),
         hooks,
@@ -62,23 +80,52 @@ pub(crate) async fn begin(start: ProcessStart, disk: Arc<dyn Disk>) -> Result<No
         Arc::clone(&prober),
         traffic.clone(),
     );
-    let reconciler = context.supervisor.transient("the state reconciler", reconciler.run(releasing.clone()));
+    let reconciler = context
+        .supervisor
+        .transient("the state reconciler", reconciler.run(releasing.clone()));
     let reconciler = Arc::new(Mutex::new(Some(SimRuntime::spawn(reconciler))));
-    let handles = NodeHandles { context, rooms, prober, traffic, releasing, reconciler };
+    let handles = NodeHandles {
+        context,
+        rooms,
+        prober,
+        traffic,
+        releasing,
+        reconciler,
+    };
 
     let context = &handles.context;
-    let routed = start.spec.floating_ips.iter().filter(|ip| start.provider.routes(&ip.name));
+    let routed = start
+        .spec
+        .floating_ips
+        .iter()
+        .filter(|ip| start.provider.routes(&ip.name));
     let providers = routed.map(|ip| {
-        context.provider_task(ip.name.clone(), start.provider.api(ip.name.clone(), me, start.kernel.clone()))
+        context.provider_task(
+            ip.name.clone(),
+            start
+                .provider
+                .api(ip.name.clone(), me, start.kernel.clone()),
+        )
     });
-    for task in context.tasks(task_inputs(&start, &handles, network)).into_iter().chain(providers) {
+    for task in context
+        .tasks(task_inputs(&start, &handles, network))
+        .into_iter()
+        .chain(providers)
+    {
         drop(SimRuntime::spawn(task));
     }
     let sessions = handles.rooms.sessions.clone();
-    let handlers =
-        MessageHandlers { inbound: raft.inbound(), request_handler: context.request_handler(), sessions };
+    let handlers = MessageHandlers {
+        inbound: raft.inbound(),
+        request_handler: context.request_handler(),
+        sessions,
+    };
     start.end.net.attach(me, start.process, handlers);
-    drop(SimRuntime::spawn(start.watches.clone().watch(me, raft.clone(), start.mistake)));
+    drop(SimRuntime::spawn(start.watches.clone().watch(
+        me,
+        raft.clone(),
+        start.mistake,
+    )));
     raft.set_ready();
     Ok(handles)
 }
@@ -88,8 +135,18 @@ fn task_inputs(
     handles: &NodeHandles,
     network: SimNetwork,
 ) -> TaskInputs<SimRuntime, NetHandle, Writer, impl HostNetwork + use<>, impl ProbeSource + use<>> {
-    let NodeHandles { context, rooms, prober, .. } = handles;
-    let (me, site, files, sight) = (context.me, start.site.clone(), start.files.clone(), start.sight.clone());
+    let NodeHandles {
+        context,
+        rooms,
+        prober,
+        ..
+    } = handles;
+    let (me, site, files, sight) = (
+        context.me,
+        start.site.clone(),
+        start.files.clone(),
+        start.sight.clone(),
+    );
     let read_soon = Arc::default();
     let host = SimObservations {
         context: Arc::clone(context),
@@ -118,19 +175,39 @@ fn task_inputs(
             spec: ClusterSpec::clone(&start.spec),
             recovery: start.recovery.clone(),
         },
-        instances: Writer { me, site, files, sight, soon: read_soon, random: Executor::random() },
+        instances: Writer {
+            me,
+            site,
+            files,
+            sight,
+            soon: read_soon,
+            random: Executor::random(),
+        },
         external_probes: prober.answers(),
         paths,
-        observations: VersionedReports { source, is_older: start.has_older_reports },
+        observations: VersionedReports {
+            source,
+            is_older: start.has_older_reports,
+        },
     }
 }
 
 /// Starts the role reconciler for the local Redis server and the permit issuer for the local endpoint.
-fn start_redis_tasks(start: &ProcessStart, context: &SimContext) -> (Option<PermitIssuer>, LocalRedisStatus) {
+fn start_redis_tasks(
+    start: &ProcessStart,
+    context: &SimContext,
+) -> (Option<PermitIssuer>, LocalRedisStatus) {
     let beside = LocalRedisStatus::default();
-    let Some(HostRedis { servers, line }) = start.redis.clone() else { return (None, beside) };
-    let control = LocalRedisControl { servers, node: context.me };
-    drop(SimRuntime::spawn(context.redis_task(control, beside.clone())));
+    let Some(HostRedis { servers, line }) = start.redis.clone() else {
+        return (None, beside);
+    };
+    let control = LocalRedisControl {
+        servers,
+        node: context.me,
+    };
+    drop(SimRuntime::spawn(
+        context.redis_task(control, beside.clone()),
+    ));
     let (permits, renewals) = context.permit_task();
     drop(SimRuntime::spawn(renewals));
     line.send_replace(Some(permits.clone()));
@@ -139,7 +216,9 @@ fn start_redis_tasks(start: &ProcessStart, context: &SimContext) -> (Option<Perm
 
 impl NodeHandles {
     pub(crate) async fn admit_reload(&self) -> Result<(), ReloadRefusal> {
-        admit_reload(&self.context, self.traffic.as_ref()).await.map(drop)
+        admit_reload(&self.context, self.traffic.as_ref())
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn shut_down(&self, cause: ShutdownCause) {
@@ -166,17 +245,26 @@ impl NodeHooks for SimNodeHooks {
     fn publish(&mut self, _: &StateChange) {}
 
     fn configure(&mut self, spec: &ClusterSpec) {
-        self.start.end.set_nodes(spec.nodes.iter().map(|node| node.id).collect());
+        self.start
+            .end
+            .set_nodes(spec.nodes.iter().map(|node| node.id).collect());
     }
 
     fn follow(&mut self, _: &State, _: &State, _: &Arrivals) {}
 
     fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps> {
-        Some(tools(&ip.name, &self.start, self.traffic.as_ref()?.data_plane::<SimRuntime>(ip)))
+        Some(tools(
+            &ip.name,
+            &self.start,
+            self.traffic.as_ref()?.data_plane::<SimRuntime>(ip),
+        ))
     }
 
     fn reset_earlier_clients(&mut self, ip: &FloatingIpSpec, token: Token) {
-        self.start.relay.iter().for_each(|process| process.record_tickle(&ip.name, token));
+        self.start
+            .relay
+            .iter()
+            .for_each(|process| process.record_tickle(&ip.name, token));
     }
 
     /// The instances have no sockets.

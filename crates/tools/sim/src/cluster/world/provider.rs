@@ -90,7 +90,8 @@ enum TaskEffect {
 
 impl Address {
     fn route(&mut self, to: Option<NodeId>) {
-        self.before.extend(self.to.map(|node| (Executor::now(), node)));
+        self.before
+            .extend(self.to.map(|node| (Executor::now(), node)));
         self.to = to;
     }
 }
@@ -125,7 +126,10 @@ struct SimProviderState {
 pub(crate) struct SimProvider(Arc<Mutex<SimProviderState>>);
 
 impl SimProvider {
-    pub(crate) fn new(behaviour: ProviderBehaviour, ips: impl IntoIterator<Item = FloatingIpName>) -> Self {
+    pub(crate) fn new(
+        behaviour: ProviderBehaviour,
+        ips: impl IntoIterator<Item = FloatingIpName>,
+    ) -> Self {
         let addresses = ips.into_iter().map(|ip| (ip, Address::default())).collect();
         Self(Arc::new(Mutex::new(SimProviderState {
             behaviour,
@@ -158,7 +162,10 @@ impl SimProvider {
     pub(crate) fn routing(&self, ip: &FloatingIpName) -> Option<Routing> {
         let inside = self.state();
         let address = inside.addresses.get(ip)?;
-        Some(Routing { to: address.to, busy: address.tasks > 0 })
+        Some(Routing {
+            to: address.to,
+            busy: address.tasks > 0,
+        })
     }
 
     /// Whether it routed an address to one of these nodes at any time since then.
@@ -169,14 +176,21 @@ impl SimProvider {
         is_one: impl Fn(NodeId) -> bool,
     ) -> bool {
         let inside = self.state();
-        let Some(address) = inside.addresses.get(ip) else { return false };
+        let Some(address) = inside.addresses.get(ip) else {
+            return false;
+        };
         let mut before = address.before.iter().filter(|(until, _)| *until >= since);
         address.to.is_some_and(&is_one) || before.any(|(_, node)| is_one(*node))
     }
 
     /// Returns the time at which an address last left a node.
     pub(crate) fn changed_at(&self, ip: &FloatingIpName) -> Option<TrueTime> {
-        self.state().addresses.get(ip)?.before.last().map(|(until, _)| *until)
+        self.state()
+            .addresses
+            .get(ip)?
+            .before
+            .last()
+            .map(|(until, _)| *until)
     }
 
     /// Makes the next task take this long.
@@ -201,7 +215,10 @@ impl SimProvider {
             let provider = self.clone();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(Duration::from_nanos(works)).await;
-                provider.task_ends(&ip, to.map_or(TaskEffect::RoutedElsewhere, TaskEffect::RoutedTo));
+                provider.task_ends(
+                    &ip,
+                    to.map_or(TaskEffect::RoutedElsewhere, TaskEffect::RoutedTo),
+                );
             }));
         }
     }
@@ -232,15 +249,32 @@ impl SimProvider {
     }
 
     /// Returns a node's API client for an address.
-    pub(crate) fn api(&self, ip: FloatingIpName, from: NodeId, kernel: Kernel) -> Arc<dyn RoutedApi> {
-        Arc::new(Api { provider: self.clone(), ip, from, kernel })
+    pub(crate) fn api(
+        &self,
+        ip: FloatingIpName,
+        from: NodeId,
+        kernel: Kernel,
+    ) -> Arc<dyn RoutedApi> {
+        Arc::new(Api {
+            provider: self.clone(),
+            ip,
+            from,
+            kernel,
+        })
     }
 
     /// Handles an arriving call. Its task runs outside all node processes.
     fn arrives(&self, ip: &FloatingIpName, call: &ProviderCall) -> Result<(), RoutedError> {
         let mut inside = self.state();
         let well = inside.well;
-        let SimProviderState { behaviour, addresses, random, counts, next_task, .. } = &mut *inside;
+        let SimProviderState {
+            behaviour,
+            addresses,
+            random,
+            counts,
+            next_task,
+            ..
+        } = &mut *inside;
         let Some(address) = addresses.get_mut(ip) else {
             return Err(RoutedError::Refused("no such address".to_owned()));
         };
@@ -250,23 +284,40 @@ impl SimProvider {
         }
         if address.tasks > 0 {
             counts.conflicts += 1;
-            return Err(RoutedError::Refused("another task works on this address".to_owned()));
+            return Err(RoutedError::Refused(
+                "another task works on this address".to_owned(),
+            ));
         }
-        let (fails, hangs, twice) =
-            (happens(behaviour.fail), happens(behaviour.hang), happens(behaviour.twice));
+        let (fails, hangs, twice) = (
+            happens(behaviour.fail),
+            happens(behaviour.hang),
+            happens(behaviour.twice),
+        );
         counts.tasks_failed += u64::from(fails);
         counts.tasks_hung += u64::from(hangs);
         counts.tasks_twice += u64::from(twice && !fails && !hangs);
         address.tasks += 1;
-        let works = random.u64(..=nanos(if hangs { ENDED_BY_PEOPLE } else { behaviour.task_max }));
+        let works = random.u64(
+            ..=nanos(if hangs {
+                ENDED_BY_PEOPLE
+            } else {
+                behaviour.task_max
+            }),
+        );
         let works = next_task.take().map_or(works, nanos);
         let again = random.u64(..=nanos(2 * behaviour.task_max));
         let (provider, ip, to) = (self.clone(), ip.clone(), call.to);
         drop(inside);
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(Duration::from_nanos(works)).await;
-            provider
-                .task_ends(&ip, if fails || hangs { TaskEffect::Nothing } else { TaskEffect::RoutedTo(to) });
+            provider.task_ends(
+                &ip,
+                if fails || hangs {
+                    TaskEffect::Nothing
+                } else {
+                    TaskEffect::RoutedTo(to)
+                },
+            );
             if twice && !fails && !hangs {
                 SimRuntime::sleep(Duration::from_nanos(again)).await;
                 let mut inside = provider.state();
@@ -281,7 +332,9 @@ impl SimProvider {
 
     fn task_ends(&self, ip: &FloatingIpName, done: TaskEffect) {
         let mut inside = self.state();
-        let Some(address) = inside.addresses.get_mut(ip) else { return };
+        let Some(address) = inside.addresses.get_mut(ip) else {
+            return;
+        };
         address.tasks -= 1;
         match done {
             TaskEffect::Nothing => {}
@@ -297,18 +350,33 @@ impl SimProvider {
     }
 
     /// Records a sent call. Checks that no newer call preceded it and that no other call is in flight.
-    fn record_sent(&self, ip: &FloatingIpName, call: &ProviderCall, kernel: &Kernel, until: BootTime) {
+    fn record_sent(
+        &self,
+        ip: &FloatingIpName,
+        call: &ProviderCall,
+        kernel: &Kernel,
+        until: BootTime,
+    ) {
         let mut inside = self.state();
         inside.counts.calls += 1;
-        let ProviderCall { id, by, to, token, .. } = call;
-        inside.trace_lines.push(format!("{by} calls the provider: {ip} to {to} (call {id})"));
-        let Some(address) = inside.addresses.get_mut(ip) else { return };
+        let ProviderCall {
+            id, by, to, token, ..
+        } = call;
+        inside
+            .trace_lines
+            .push(format!("{by} calls the provider: {ip} to {to} (call {id})"));
+        let Some(address) = inside.addresses.get_mut(ip) else {
+            return;
+        };
         let other = address.under_way.iter().find(|(_, (kernel, until))| {
             !kernel.is_excused() && Executor::boot(kernel.machine()).is_some_and(|now| now < *until)
         });
-        let other =
-            other.map(|(other, _)| format!("{ip}: {by} makes call {id} while call {other} is under way"));
-        let newer = address.newest.filter(|newest| *newest >= (*token, *id) && !kernel.is_excused());
+        let other = other.map(|(other, _)| {
+            format!("{ip}: {by} makes call {id} while call {other} is under way")
+        });
+        let newer = address
+            .newest
+            .filter(|newest| *newest >= (*token, *id) && !kernel.is_excused());
         let newer = newer.map(|(after, other)| {
             format!("{ip}: {by} makes call {id} under {token} after call {other} under {after}")
         });
@@ -317,7 +385,11 @@ impl SimProvider {
         let wrong = newer.map(|detail| (Rule::TokensGrow, detail));
         if let Some((rule, detail)) = wrong.or(other.map(|detail| (Rule::OneCall, detail))) {
             let at_seconds = Executor::now() as f64 / 1e9;
-            inside.violation.get_or_insert(Violation { rule, at_seconds, detail });
+            inside.violation.get_or_insert(Violation {
+                rule,
+                at_seconds,
+                detail,
+            });
         }
     }
 
@@ -329,7 +401,11 @@ impl SimProvider {
 
     fn time(&self, max: impl FnOnce(&ProviderBehaviour) -> Duration) -> Duration {
         let mut inside = self.state();
-        let max = if inside.well { Duration::from_millis(5) } else { max(&inside.behaviour) };
+        let max = if inside.well {
+            Duration::from_millis(5)
+        } else {
+            max(&inside.behaviour)
+        };
         Duration::from_nanos(inside.random.u64(..=nanos(max)))
     }
 
@@ -390,12 +466,15 @@ impl RoutedApi for Api {
             if SimRuntime::boot_now() >= until {
                 return Err(RoutedError::Refused("too late to be sent".to_owned()));
             }
-            self.provider.record_sent(&self.ip, call, &self.kernel, until);
+            self.provider
+                .record_sent(&self.ip, call, &self.kernel, until);
             let _under_way = InFlightCall(self, call.id);
             // From here on the call proceeds even if the node crashes.
             let (provider, ip, call) = (self.provider.clone(), self.ip.clone(), call.clone());
-            let (way, back) =
-                (provider.time(|behaviour| behaviour.way_max), provider.time(|behaviour| behaviour.way_max));
+            let (way, back) = (
+                provider.time(|behaviour| behaviour.way_max),
+                provider.time(|behaviour| behaviour.way_max),
+            );
             let (sender, receiver) = oneshot::channel();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;

@@ -21,10 +21,16 @@ use twinsite_model::FloatingIpName;
 const REQUESTS_MAX: Duration = Duration::from_millis(100);
 
 pub(super) fn traffic(sockets: Option<Arc<RelayProcess>>, pace: KernelLatency) -> ClientTraffic {
-    let relay =
-        sockets.as_ref().map(|process| process.relay.clone()).ok_or_else(|| "this run has no relay".into());
+    let relay = sockets
+        .as_ref()
+        .map(|process| process.relay.clone())
+        .ok_or_else(|| "this run has no relay".into());
     ClientTraffic {
-        connections: Arc::new(SimProxy { sockets, pace, random: Mutex::new(Executor::random()) }),
+        connections: Arc::new(SimProxy {
+            sockets,
+            pace,
+            random: Mutex::new(Executor::random()),
+        }),
         relay,
     }
 }
@@ -37,7 +43,10 @@ struct SimProxy {
 
 impl ClientConnections for SimProxy {
     fn served(&self) -> Vec<FloatingIpName> {
-        self.sockets.as_ref().map(|process| process.served()).unwrap_or_default()
+        self.sockets
+            .as_ref()
+            .map(|process| process.served())
+            .unwrap_or_default()
     }
 
     fn set_draining(&self, _: &FloatingIpName, _: bool) {}
@@ -61,7 +70,8 @@ impl ClientConnections for SimProxy {
         if let Some(process) = &self.sockets {
             process.close_attached(ip);
         } else if why == LeaseStopReason::Planned {
-            return SimRuntime::sleep(up_to(&self.random, self.pace.goodbye_max.min(timeout))).boxed();
+            return SimRuntime::sleep(up_to(&self.random, self.pace.goodbye_max.min(timeout)))
+                .boxed();
         }
         ready(()).boxed()
     }

@@ -15,8 +15,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use twinsite_cluster_tasks::{
-    ClientSockets, KeptSocket, NodeRuntime, Relay, RelayChannel, RelayDialer, RelayKernel, RelayMessage,
-    TcpHeader, model_packet,
+    ClientSockets, KeptSocket, NodeRuntime, Relay, RelayChannel, RelayDialer, RelayKernel,
+    RelayMessage, TcpHeader, model_packet,
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
@@ -122,14 +122,34 @@ impl RelayProcess {
     pub(super) fn start(world: &Arc<RelayWorld>, node: NodeId, kernel: Kernel) -> Arc<Self> {
         let process = Executor::add_process(kernel.machine());
         let this = Arc::new_cyclic(|this| {
-            let (world, diverted, sockets) = (Arc::clone(world), Mutex::default(), Mutex::default());
-            let host = Arc::new(Host { node, kernel, world, process: Weak::clone(this), diverted, sockets });
+            let (world, diverted, sockets) =
+                (Arc::clone(world), Mutex::default(), Mutex::default());
+            let host = Arc::new(Host {
+                node,
+                kernel,
+                world,
+                process: Weak::clone(this),
+                diverted,
+                sockets,
+            });
             let relay = Relay::new(node, Arc::clone(&host) as _, Arc::clone(&host) as _);
             relay.configure(&host.world.spec);
-            Self { node, process, relay, host, is_retired: AtomicBool::new(false), closed: Mutex::default() }
+            Self {
+                node,
+                process,
+                relay,
+                host,
+                is_retired: AtomicBool::new(false),
+                closed: Mutex::default(),
+            }
         });
         world.processes.lock().push(Arc::downgrade(&this));
-        drop(spawn(process, this.relay.clone().run::<SimRuntime>(Arc::clone(&this.host) as _)));
+        drop(spawn(
+            process,
+            this.relay
+                .clone()
+                .run::<SimRuntime>(Arc::clone(&this.host) as _),
+        ));
         this
     }
 
@@ -139,7 +159,11 @@ impl RelayProcess {
             .processes
             .lock()
             .retain(|other| other.upgrade().is_some_and(|it| it.process != self.process));
-        self.host.sockets.lock().iter().for_each(|socket| socket.abort());
+        self.host
+            .sockets
+            .lock()
+            .iter()
+            .for_each(|socket| socket.abort());
         Executor::kill(self.process);
     }
 
@@ -150,10 +174,21 @@ impl RelayProcess {
     /// Accepts a connection, unless the listener of this token has closed. A routed address has no token.
     pub(super) fn accept(&self, flow: Flow, token: Option<Token>) -> Option<Arc<Socket>> {
         let is_closed = token.is_some()
-            && self.closed.lock().get(&self.host.world.names[&flow.address]).copied() >= token;
+            && self
+                .closed
+                .lock()
+                .get(&self.host.world.names[&flow.address])
+                .copied()
+                >= token;
         let [is_open, counts_as_bound, is_detached] = [true, false, false].map(AtomicBool::new);
         let binds_nothing = self.host.world.binds_nothing;
-        let socket = Arc::new(Socket { flow, is_open, counts_as_bound, is_detached, binds_nothing });
+        let socket = Arc::new(Socket {
+            flow,
+            is_open,
+            counts_as_bound,
+            is_detached,
+            binds_nothing,
+        });
         (!is_closed && !self.is_retired())
             .then_some(socket)
             .inspect(|it| self.host.sockets.lock().push(Arc::clone(it)))
@@ -166,7 +201,9 @@ impl RelayProcess {
     /// Passes a packet from the kernel to the relay, which reads it when it runs.
     pub(super) fn read(&self, packet: Vec<u8>) {
         let relay = self.relay.clone();
-        drop(spawn(self.process, async move { relay.dispatch(&packet, SimRuntime::boot_now()) }));
+        drop(spawn(self.process, async move {
+            relay.dispatch(&packet, SimRuntime::boot_now())
+        }));
     }
 
     pub(super) fn close_listener(&self, ip: &FloatingIpName) {
@@ -177,12 +214,21 @@ impl RelayProcess {
 
     /// Returns the addresses with connections that depend on a lease or a route.
     pub(super) fn served(&self) -> Vec<FloatingIpName> {
-        self.host.world.names.values().filter(|ip| !self.host.attached(ip).is_empty()).cloned().collect()
+        self.host
+            .world
+            .names
+            .values()
+            .filter(|ip| !self.host.attached(ip).is_empty())
+            .cloned()
+            .collect()
     }
 
     /// Closes the connections of an address that are not kept.
     pub(super) fn close_attached(&self, ip: &FloatingIpName) {
-        self.host.attached(ip).iter().for_each(|socket| socket.abort());
+        self.host
+            .attached(ip)
+            .iter()
+            .for_each(|socket| socket.abort());
     }
 
     /// Accepts no further connection, because a successor follows.
@@ -207,20 +253,33 @@ impl Host {
     }
 
     fn send(&self, flow: Flow, is_reset: bool) {
-        let had_lease = self.kernel.answers(&self.world.names[&flow.address]).is_some();
-        self.world.sent.lock().push(SentPacket { node: self.node, flow, is_reset, had_lease });
+        let had_lease = self
+            .kernel
+            .answers(&self.world.names[&flow.address])
+            .is_some();
+        self.world.sent.lock().push(SentPacket {
+            node: self.node,
+            flow,
+            is_reset,
+            had_lease,
+        });
     }
 }
 
 impl ClientSockets for Host {
     fn unbound(&self, ip: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>> {
-        let unbound = self.attached(ip).into_iter().filter(|it| !it.counts_as_bound.load(Ordering::Relaxed));
+        let unbound = self
+            .attached(ip)
+            .into_iter()
+            .filter(|it| !it.counts_as_bound.load(Ordering::Relaxed));
         unbound.map(|socket| socket as _).collect()
     }
 
     fn detach(&self, ip: &FloatingIpName) -> bool {
         let is_bound = self.unbound(ip).is_empty();
-        self.attached(ip).iter().for_each(|socket| socket.is_detached.store(is_bound, Ordering::Relaxed));
+        self.attached(ip)
+            .iter()
+            .for_each(|socket| socket.is_detached.store(is_bound, Ordering::Relaxed));
         is_bound
     }
 }
@@ -243,16 +302,27 @@ impl RelayKernel for Host {
 
     /// The server answers each packet.
     fn deliver(&self, packet: &[u8]) {
-        let (Some(header), Some(process)) = (TcpHeader::parse(packet), self.process.upgrade()) else {
+        let (Some(header), Some(process)) = (TcpHeader::parse(packet), self.process.upgrade())
+        else {
             return;
         };
         let flow = header.as_request();
-        let socket = self.sockets.lock().iter().find(|it| it.flow == flow && it.is_open()).cloned();
+        let socket = self
+            .sockets
+            .lock()
+            .iter()
+            .find(|it| it.flow == flow && it.is_open())
+            .cloned();
         match socket {
             Some(socket) if socket.is_bound() => process.read(model_packet(flow, true, ACK)),
             Some(socket) if socket.is_detached.load(Ordering::Relaxed) => self.send(flow, false),
             // The proxy checks the lease of an attached socket.
-            Some(_) if self.kernel.answers(&self.world.names[&flow.address]).is_some() => {
+            Some(_)
+                if self
+                    .kernel
+                    .answers(&self.world.names[&flow.address])
+                    .is_some() =>
+            {
                 self.send(flow, false);
             }
             Some(_) => {}
@@ -270,14 +340,24 @@ impl RelayKernel for Host {
         true
     }
 
-    fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>) {
+    fn reset(
+        &self,
+        address: IpAddr,
+        clients: Vec<ConnectionTuple>,
+        may: Box<dyn Fn() -> bool + Send>,
+    ) {
         // A tickle ACK resets only a client whose response no process diverts.
         let processes = self.world.processes.lock().clone();
         let is_diverted = |flow| {
-            processes.iter().filter_map(Weak::upgrade).any(|it| it.node == self.node && it.diverts(flow))
+            processes
+                .iter()
+                .filter_map(Weak::upgrade)
+                .any(|it| it.node == self.node && it.diverts(flow))
         };
         let flows = clients.into_iter().map(|tuple| Flow { address, tuple });
-        flows.filter(|flow| may() && !is_diverted(*flow)).for_each(|flow| self.send(flow, true));
+        flows
+            .filter(|flow| may() && !is_diverted(*flow))
+            .for_each(|flow| self.send(flow, true));
     }
 
     /// The model has no media.
@@ -290,15 +370,25 @@ impl RelayDialer for Host {
         async move {
             travel(&world.net, from, to).await;
             let processes = world.processes.lock().clone();
-            let listener =
-                processes.iter().filter_map(Weak::upgrade).find(|it| it.node == to && !it.is_retired())?;
+            let listener = processes
+                .iter()
+                .filter_map(Weak::upgrade)
+                .find(|it| it.node == to && !it.is_retired())?;
             let ((own, near), (far, accepted)) = (RelayChannel::pair(), RelayChannel::pair());
             let relay = listener.relay.clone();
             drop(spawn(listener.process, async move {
-                relay.serve::<SimRuntime>(accepted, from, Some(SimRuntime::boot_now())).await;
+                relay
+                    .serve::<SimRuntime>(accepted, from, Some(SimRuntime::boot_now()))
+                    .await;
             }));
-            drop(spawn(ProcessId::WORLD, pump(Arc::clone(&world), [from, to], near.receiver, far.sender)));
-            drop(spawn(ProcessId::WORLD, pump(world, [to, from], far.receiver, near.sender)));
+            drop(spawn(
+                ProcessId::WORLD,
+                pump(Arc::clone(&world), [from, to], near.receiver, far.sender),
+            ));
+            drop(spawn(
+                ProcessId::WORLD,
+                pump(world, [to, from], far.receiver, near.sender),
+            ));
             Some(own)
         }
         .boxed()

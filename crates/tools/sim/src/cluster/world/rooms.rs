@@ -83,15 +83,29 @@ impl Meetings {
         let store: Arc<dyn PinStore> = match &self.redis {
             Some(redis) => {
                 let (quorum, room_log) = (quorum.clone(), self.room_log.clone());
-                Arc::new(SimStore::start(end.node, redis.clone(), self.settle, quorum, room_log))
+                Arc::new(SimStore::start(
+                    end.node,
+                    redis.clone(),
+                    self.settle,
+                    quorum,
+                    room_log,
+                ))
             }
-            None => Arc::new(EmbeddedStore::new(LogProposer { end: end.clone(), raft: raft.clone() })),
+            None => Arc::new(EmbeddedStore::new(LogProposer {
+                end: end.clone(),
+                raft: raft.clone(),
+            })),
         };
         let mut options = SessionsOptions::new(end.node);
         (options.settle, options.keep_interval) = (self.settle, self.keep_interval);
         let spread = Arc::new(SimGossip(end.clone()));
-        let sessions =
-            Sessions::start_on(Arc::new(ProcessRuntime(process)), options, store, spread, view.clone());
+        let sessions = Sessions::start_on(
+            Arc::new(ProcessRuntime(process)),
+            options,
+            store,
+            spread,
+            view.clone(),
+        );
         let rooms = Rooms {
             sessions,
             tunnels: Arc::default(),
@@ -118,20 +132,30 @@ impl Rooms {
 
     /// Returns the occupied rooms.
     pub(crate) fn live(&self) -> BTreeMap<RoomKey, UpstreamName> {
-        self.tunnels().iter().map(|(room, tunnel)| (*room, tunnel.at.clone())).collect()
+        self.tunnels()
+            .iter()
+            .map(|(room, tunnel)| (*room, tunnel.at.clone()))
+            .collect()
     }
 
     /// Returns the rooms occupied for so long that every node should know their upstream.
     pub(crate) fn long_live(&self) -> Vec<RoomKey> {
         let by = Executor::now().saturating_sub(self.known_everywhere_after);
-        self.tunnels().iter().filter(|(_, tunnel)| tunnel.since <= by).map(|(room, _)| *room).collect()
+        self.tunnels()
+            .iter()
+            .filter(|(_, tunnel)| tunnel.since <= by)
+            .map(|(room, _)| *room)
+            .collect()
     }
 
     /// Returns a room's upstream if this node has known the room since `since`.
     pub(crate) fn known_since(&self, room: RoomKey, since: TrueTime) -> Option<UpstreamName> {
         let known = self.known.lock();
         let known = known.get(&room).is_some_and(|first| *first <= since);
-        self.sessions.answer(room).filter(|_| known).map(|pin| pin.upstream)
+        self.sessions
+            .answer(room)
+            .filter(|_| known)
+            .map(|pin| pin.upstream)
     }
 
     /// Records the current time for newly known rooms.
@@ -183,13 +207,17 @@ impl SimClients {
     fn close_misplaced_tunnels(&self, event: PinEvent) {
         match event {
             PinEvent::Changed { room, upstream } => {
-                self.rooms.tunnels().retain(|live, tunnel| *live != room || tunnel.at == upstream);
+                self.rooms
+                    .tunnels()
+                    .retain(|live, tunnel| *live != room || tunnel.at == upstream);
             }
             PinEvent::Removed { .. } => {}
             PinEvent::Resync => {
                 let sessions = &self.rooms.sessions;
                 let stays = |room: &RoomKey, tunnel: &mut Tunnel| {
-                    sessions.answer(*room).is_none_or(|pin| pin.upstream == tunnel.at)
+                    sessions
+                        .answer(*room)
+                        .is_none_or(|pin| pin.upstream == tunnel.at)
                 };
                 self.rooms.tunnels().retain(stays);
             }
@@ -203,21 +231,31 @@ impl SimClients {
         }
         let live = self.rooms.live();
         let counts = live.keys().map(|room| (*room, 1)).collect();
-        self.rooms.sessions.put_connections(NodeConnections { rooms: counts, upstreams: BTreeMap::new() });
+        self.rooms.sessions.put_connections(NodeConnections {
+            rooms: counts,
+            upstreams: BTreeMap::new(),
+        });
         self.rooms.sessions.observe_live(live);
     }
 
     /// Lets one client join a room, and sometimes lets another leave.
     fn visit(&mut self) {
         let sight = &self.meetings.sight;
-        self.rooms.tunnels().retain(|_, tunnel| sight.is_healthy(&tunnel.at));
+        self.rooms
+            .tunnels()
+            .retain(|_, tunnel| sight.is_healthy(&tunnel.at));
         if self.random.bool() {
             let mut tunnels = self.rooms.tunnels();
-            let leaves = tunnels.keys().nth(self.random.usize(..tunnels.len().max(1))).copied();
+            let leaves = tunnels
+                .keys()
+                .nth(self.random.usize(..tunnels.len().max(1)))
+                .copied();
             leaves.map(|room| tunnels.remove(&room));
         }
         let state = self.raft.state();
-        let Some(spec) = state.spec.clone() else { return };
+        let Some(spec) = state.spec.clone() else {
+            return;
+        };
         if !spec.node(self.me).is_some_and(|node| node.kind.serves()) {
             return;
         }
@@ -229,11 +267,14 @@ impl SimClients {
             rooms: self.rooms.clone(),
             quorum: self.quorum.clone(),
         };
-        drop(SimRuntime::spawn(async move { visit.join_room(room, &state, &spec.floating_ips[ip]).await }));
+        drop(SimRuntime::spawn(async move {
+            visit.join_room(room, &state, &spec.floating_ips[ip]).await
+        }));
     }
 
     fn some_room(&mut self) -> RoomKey {
-        let over = u8::try_from(Executor::now() / ROOM_LASTS).unwrap_or(u8::MAX - FIRST_ROOM - ROOMS);
+        let over =
+            u8::try_from(Executor::now() / ROOM_LASTS).unwrap_or(u8::MAX - FIRST_ROOM - ROOMS);
         // Sometimes a client returns to an old room.
         let first = if self.random.u32(..4) == 0 { 0 } else { over };
         RoomKey([FIRST_ROOM + self.random.u8(first..over + ROOMS); 16])
@@ -252,11 +293,15 @@ impl Visit {
     /// Routes a request for a room as the proxy does.
     async fn join_room(self, room: RoomKey, state: &State, ip: &FloatingIpSpec) {
         let remembered = self.rooms.sessions.remembered(room);
-        let stays = remembered.clone().filter(|upstream| keeps_rooms(state, upstream));
+        let stays = remembered
+            .clone()
+            .filter(|upstream| keeps_rooms(state, upstream));
         let upstream = match stays {
             Some(upstream) => upstream,
             None => {
-                let Some(proposal) = place_of_room(state, room, ip) else { return };
+                let Some(proposal) = place_of_room(state, room, ip) else {
+                    return;
+                };
                 let gone = self.quorum.since();
                 let placed = self.rooms.sessions.place(room, proposal, remembered).await;
                 let room_log = &self.meetings.room_log;
@@ -270,18 +315,24 @@ impl Visit {
                     PlacementSource::Peer => "rooms found at peers",
                     PlacementSource::Proposal => "rooms placed without the store",
                 });
-                if placed.by == PlacementSource::Proposal && gone.is_some() && self.quorum.since() == gone {
+                if placed.by == PlacementSource::Proposal
+                    && gone.is_some()
+                    && self.quorum.since() == gone
+                {
                     let (me, upstream) = (self.me, &placed.upstream);
-                    room_log.broken(format!("{me} places {room} at {upstream} without a known quorum"));
+                    room_log.broken(format!(
+                        "{me} places {room} at {upstream} without a known quorum"
+                    ));
                 }
                 placed.upstream
             }
         };
         if self.meetings.sight.is_healthy(&upstream) {
             let mut tunnels = self.rooms.tunnels();
-            let tunnel = tunnels
-                .entry(room)
-                .or_insert_with(|| Tunnel { at: upstream.clone(), since: Executor::now() });
+            let tunnel = tunnels.entry(room).or_insert_with(|| Tunnel {
+                at: upstream.clone(),
+                since: Executor::now(),
+            });
             tunnel.at = upstream;
         }
     }
@@ -289,11 +340,16 @@ impl Visit {
 
 fn all_bad(state: &State) -> bool {
     let upstreams = state.spec.iter().flat_map(|spec| &spec.upstreams);
-    upstreams.into_iter().all(|upstream| state.verdict(&upstream.name) == Verdict::Unhealthy)
+    upstreams
+        .into_iter()
+        .all(|upstream| state.verdict(&upstream.name) == Verdict::Unhealthy)
 }
 
 fn keeps_rooms(state: &State, upstream: &UpstreamName) -> bool {
-    let known = state.spec.as_ref().is_some_and(|spec| spec.upstream(upstream).is_some());
+    let known = state
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.upstream(upstream).is_some());
     known && (state.verdict(upstream) != Verdict::Unhealthy || all_bad(state))
 }
 
@@ -301,14 +357,26 @@ fn keeps_rooms(state: &State, upstream: &UpstreamName) -> bool {
 fn place_of_room(state: &State, room: RoomKey, ip: &FloatingIpSpec) -> Option<UpstreamName> {
     let spec = state.spec.as_ref()?;
     let all_bad = all_bad(state);
-    let verdicts = [Verdict::Healthy, Verdict::Unknown, Verdict::Draining, Verdict::Unhealthy];
-    let verdicts = verdicts.into_iter().filter(|verdict| *verdict != Verdict::Unhealthy || all_bad);
+    let verdicts = [
+        Verdict::Healthy,
+        Verdict::Unknown,
+        Verdict::Draining,
+        Verdict::Unhealthy,
+    ];
+    let verdicts = verdicts
+        .into_iter()
+        .filter(|verdict| *verdict != Verdict::Unhealthy || all_bad);
     let sites = state.site_preference(Some(ip));
     let tier = |verdict: Verdict, site: &SiteName| {
-        let upstreams = spec.upstreams.iter().filter(|upstream| upstream.site == *site);
+        let upstreams = spec
+            .upstreams
+            .iter()
+            .filter(|upstream| upstream.site == *site);
         let of_tier = upstreams.filter(|upstream| state.verdict(&upstream.name) == verdict);
         rendezvous::choose(of_tier, |upstream| &upstream.address, &room.0)
     };
     let mut tiers = verdicts.flat_map(|verdict| sites.iter().map(move |site| (verdict, site)));
-    tiers.find_map(|(verdict, site)| tier(verdict, site)).map(|upstream| upstream.name.clone())
+    tiers
+        .find_map(|(verdict, site)| tier(verdict, site))
+        .map(|upstream| upstream.name.clone())
 }

@@ -43,17 +43,32 @@ pub(crate) struct Streams {
 
 impl Streams {
     pub(crate) fn new(lost: u32, has_pairs: bool) -> Self {
-        Self { lost, has_pairs, ..Self::default() }
+        Self {
+            lost,
+            has_pairs,
+            ..Self::default()
+        }
     }
 
     /// Returns the index of the connection for a call.
     pub(crate) fn choose(&mut self, call: (NodeId, NodeId, Lane), now: TrueTime) -> usize {
-        let is_pair = self.has_pairs && matches!(call.2, Lane::Urgent | Lane::Raft(RaftTrafficClass::Urgent));
-        if is_pair { self.pairs.entry(call).or_default().choose(Duration::from_nanos(now)) } else { 0 }
+        let is_pair =
+            self.has_pairs && matches!(call.2, Lane::Urgent | Lane::Raft(RaftTrafficClass::Urgent));
+        if is_pair {
+            self.pairs
+                .entry(call)
+                .or_default()
+                .choose(Duration::from_nanos(now))
+        } else {
+            0
+        }
     }
 
     pub(crate) fn record_response(&mut self, stream: Stream) {
-        if let Some(pair) = self.pairs.get_mut(&(stream.client, stream.server, stream.lane)) {
+        if let Some(pair) = self
+            .pairs
+            .get_mut(&(stream.client, stream.server, stream.lane))
+        {
             pair.record_response(stream.index);
         }
     }

@@ -21,7 +21,13 @@ impl Ledger {
     }
 
     pub(super) fn remove(&mut self, client: ClientKey, id: u64) {
-        let Some(own) = self.permits.get_mut(&client).filter(|own| own.contains(&id)) else { return };
+        let Some(own) = self
+            .permits
+            .get_mut(&client)
+            .filter(|own| own.contains(&id))
+        else {
+            return;
+        };
         self.by_count.remove(&(own.len(), client));
         own.remove(&id);
         self.len -= 1;

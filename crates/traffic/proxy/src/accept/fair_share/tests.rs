@@ -4,12 +4,20 @@ use proptest::prelude::*;
 const MAX: u32 = 30;
 
 fn apply(share: &Arc<FairShare>, key: ClientKey, max: u32) -> Option<SharePermit> {
-    let applicant = Applicant { key, is_proxy: false };
-    share.take(max, || Some(key)).or_else(|| share.take_provisional(applicant, false, max, 4))
+    let applicant = Applicant {
+        key,
+        is_proxy: false,
+    };
+    share
+        .take(max, || Some(key))
+        .or_else(|| share.take_provisional(applicant, false, max, 4))
 }
 
 fn is_revoked(permit: &SharePermit) -> bool {
-    permit.tracked.as_ref().is_some_and(|usage| usage.revoked.is_cancelled())
+    permit
+        .tracked
+        .as_ref()
+        .is_some_and(|usage| usage.revoked.is_cancelled())
 }
 
 /// Lets these addresses open a tunnel in turn. Returns the positions of those that hold one in the end.
@@ -17,7 +25,8 @@ fn holders(addresses: impl Iterator<Item = String>) -> Vec<usize> {
     let (share, mut held) = (Arc::<FairShare>::default(), BTreeMap::new());
     for (position, address) in addresses.enumerate() {
         let permit = apply(&share, ClientKey::of(address.parse().unwrap()), MAX);
-        let permit = permit.filter(|permit| !permit.is_provisional() || permit.confirm(1).is_some());
+        let permit =
+            permit.filter(|permit| !permit.is_provisional() || permit.confirm(1).is_some());
         held.extend(permit.map(|permit| (position, (permit.begin(Work::Tunnel), permit))));
         held.retain(|_, (_, permit)| !is_revoked(permit));
     }
@@ -37,13 +46,20 @@ fn the_largest_network_loses_its_newest_permits() {
 
 #[test]
 fn ordinary_clients_never_give_way() {
-    assert_eq!(holders((0..60).map(|n| format!("::ffff:10.0.0.{}", n / 6))), (0..30).collect::<Vec<_>>());
+    assert_eq!(
+        holders((0..60).map(|n| format!("::ffff:10.0.0.{}", n / 6))),
+        (0..30).collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn one_silent_client_cannot_take_the_reserve_from_another() {
-    let (share, key) = (Arc::<FairShare>::default(), |host| ClientKey::of([10, 0, 0, host].into()));
-    let _school: Vec<_> = (0..MAX).map(|_| apply(&share, key(1), MAX).unwrap()).collect();
+    let (share, key) = (Arc::<FairShare>::default(), |host| {
+        ClientKey::of([10, 0, 0, host].into())
+    });
+    let _school: Vec<_> = (0..MAX)
+        .map(|_| apply(&share, key(1), MAX).unwrap())
+        .collect();
     let mut silent: Vec<_> = (0..9).filter_map(|_| apply(&share, key(2), MAX)).collect();
     let newcomer = apply(&share, key(3), MAX).unwrap();
     for _ in 0..9 {

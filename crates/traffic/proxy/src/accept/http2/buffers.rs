@@ -58,7 +58,9 @@ impl StreamBuffers {
     /// Returns the charge for a request's head, and for its copy on the way to an upstream.
     pub(super) fn request<B>(&self, request: &Request<B>) -> Charge {
         let (uri, headers) = (request.uri(), request.headers());
-        let target = uri.path_and_query().map_or(0, |target| target.as_str().len());
+        let target = uri
+            .path_and_query()
+            .map_or(0, |target| target.as_str().len());
         let host = uri.authority().map_or(0, |host| host.as_str().len());
         let text = request.method().as_str().len() + target + 2 * host + headers::size(headers);
         self.account.charge(3 * text + HEADER_BYTES * headers.len())
@@ -73,11 +75,17 @@ impl StreamBuffers {
     pub(super) fn response_head(&self, headers: &HeaderMap) {
         let (count, largest) = self.heads.get();
         let bytes = headers::size(headers) + HEADER_BYTES * headers.len();
-        self.heads.set((count + usize::from(count < STREAMS_MAX as usize), largest.max(bytes)));
+        self.heads.set((
+            count + usize::from(count < STREAMS_MAX as usize),
+            largest.max(bytes),
+        ));
     }
 
     pub(super) fn response_data(&self, data: Bytes) -> Bytes {
-        Bytes::from_owner(ChargedData { _charge: self.account.charge(data.len()), data })
+        Bytes::from_owner(ChargedData {
+            _charge: self.account.charge(data.len()),
+            data,
+        })
     }
 
     /// Updates the charges after h2 has read and written all that it can.
@@ -87,8 +95,11 @@ impl StreamBuffers {
         if !is_stalled {
             self.heads.set((0, 0));
         }
-        let ((count, largest), read, sent) =
-            (self.heads.get(), traffic.read_bytes.replace(0), traffic.heads.get());
+        let ((count, largest), read, sent) = (
+            self.heads.get(),
+            traffic.read_bytes.replace(0),
+            traffic.heads.get(),
+        );
         let head_bytes = DECODING_FACTOR * self.head_bytes_max;
         let mut bytes = count * largest + usize::from(sent.is_unfinished) * head_bytes;
         let uploads = &mut *self.uploads.borrow_mut();
@@ -105,5 +116,9 @@ impl StreamBuffers {
 /// Forgets the bodies that have ended, and compacts the others. Returns their unread bytes.
 fn compact(uploads: &mut Vec<Weak<RefCell<RequestStream>>>) -> usize {
     uploads.retain(|upload| upload.strong_count() > 0);
-    uploads.iter().filter_map(Weak::upgrade).map(|upload| upload.borrow_mut().compact()).sum()
+    uploads
+        .iter()
+        .filter_map(Weak::upgrade)
+        .map(|upload| upload.borrow_mut().compact())
+        .sum()
 }

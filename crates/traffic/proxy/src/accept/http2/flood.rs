@@ -97,7 +97,8 @@ impl FrameBudget {
             bytes = &bytes[part..];
             if self.head_read == HEAD_BYTES {
                 self.head_read = 0;
-                self.payload_left = u32::from_be_bytes([0, self.head[0], self.head[1], self.head[2]]);
+                self.payload_left =
+                    u32::from_be_bytes([0, self.head[0], self.head[1], self.head[2]]);
                 self.heads.follow(self.head);
                 self.pay(cost(self.head[3], self.head[4], self.payload_left))?;
             }
@@ -158,7 +159,12 @@ pub(crate) struct FloodGuard<T> {
 
 impl<T> FloodGuard<T> {
     pub(super) fn new(inner: T, report: Rc<TrafficReport>) -> Self {
-        Self { inner, follower: FrameBudget::new(), resets: ResetScanner::default(), report }
+        Self {
+            inner,
+            follower: FrameBudget::new(),
+            resets: ResetScanner::default(),
+            report,
+        }
     }
 }
 
@@ -176,7 +182,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
             metrics::counter!("twinsite_proxy_floods_total").increment(1);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, error)));
         }
-        this.report.read_bytes.set(this.report.read_bytes.get() + buf.filled().len() - before);
+        this.report
+            .read_bytes
+            .set(this.report.read_bytes.get() + buf.filled().len() - before);
         this.report.heads.set(this.follower.heads);
         Poll::Ready(Ok(()))
     }
@@ -194,7 +202,9 @@ impl<T: AsyncWrite + Unpin> FloodGuard<T> {
             for buf in bufs {
                 let part = &buf[..left.min(buf.len())];
                 left -= part.len();
-                self.report.rejections.set(self.report.rejections.get() + self.resets.scan(part));
+                self.report
+                    .rejections
+                    .set(self.report.rejections.get() + self.resets.scan(part));
             }
         }
         written
@@ -202,7 +212,11 @@ impl<T: AsyncWrite + Unpin> FloodGuard<T> {
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for FloodGuard<T> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(cx, buf);
         self.count(&[io::IoSlice::new(buf)], written)
     }
@@ -254,8 +268,12 @@ mod tests {
     #[test]
     fn requests_cost_nothing() {
         let mut follower = begun();
-        let request =
-            [frame(HEADERS, END_HEADERS, 40), frame(DATA, 0, 100), frame(DATA, END_STREAM, 0)].concat();
+        let request = [
+            frame(HEADERS, END_HEADERS, 40),
+            frame(DATA, 0, 100),
+            frame(DATA, END_STREAM, 0),
+        ]
+        .concat();
         for _ in 0..100_000 {
             follower.take(&request).unwrap();
         }
@@ -273,11 +291,15 @@ mod tests {
             frame(0xfa, 0, 3),
         ] {
             let mut follower = begun();
-            let sent = (0..2_000).take_while(|_| follower.take(&frame).is_ok()).count();
+            let sent = (0..2_000)
+                .take_while(|_| follower.take(&frame).is_ok())
+                .count();
             assert_eq!(sent, 1_000);
             follower.payload_left = 0; // skip the payload of the rejected frame
             tokio::time::advance(Duration::from_secs(1)).await;
-            let sent = (0..2_000).take_while(|_| follower.take(&frame).is_ok()).count();
+            let sent = (0..2_000)
+                .take_while(|_| follower.take(&frame).is_ok())
+                .count();
             assert_eq!(sent, 100);
         }
     }
@@ -287,7 +309,9 @@ mod tests {
         let mut follower = begun();
         for _ in 0..100_000 {
             follower.wrote(4_096);
-            follower.take(&[frame(WINDOW_UPDATE, 0, 4), frame(WINDOW_UPDATE, 0, 4)].concat()).unwrap();
+            follower
+                .take(&[frame(WINDOW_UPDATE, 0, 4), frame(WINDOW_UPDATE, 0, 4)].concat())
+                .unwrap();
         }
     }
 

@@ -26,15 +26,26 @@ pub(super) struct KeepAlive {
 
 impl KeepAlive {
     pub(super) fn new() -> Self {
-        Self { timer: Box::pin(sleep(CHECK_EVERY)), silent_checks: 0 }
+        Self {
+            timer: Box::pin(sleep(CHECK_EVERY)),
+            silent_checks: 0,
+        }
     }
 
     /// Ready when an action is due. Each check clears `has_read`.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, has_read: &Cell<bool>) -> Poll<KeepAliveAction> {
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        has_read: &Cell<bool>,
+    ) -> Poll<KeepAliveAction> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
             self.timer.as_mut().reset(Instant::now() + CHECK_EVERY);
-            self.silent_checks = if has_read.take() { 0 } else { self.silent_checks + 1 };
+            self.silent_checks = if has_read.take() {
+                0
+            } else {
+                self.silent_checks + 1
+            };
             match self.silent_checks {
                 ..SILENT_CHECKS_MAX => {}
                 SILENT_CHECKS_MAX => return Poll::Ready(KeepAliveAction::Ping),
@@ -54,7 +65,12 @@ mod tests {
         let (mut keep_alive, has_read) = (KeepAlive::new(), Cell::new(false));
         let (ping, close) = (Some(KeepAliveAction::Ping), Some(KeepAliveAction::Close));
         let answered = [(false, None), (false, None), (false, ping), (true, None)];
-        let unanswered = [(false, None), (false, None), (false, Some(KeepAliveAction::Ping)), (false, close)];
+        let unanswered = [
+            (false, None),
+            (false, None),
+            (false, Some(KeepAliveAction::Ping)),
+            (false, close),
+        ];
         for (reads, wanted) in answered.into_iter().chain(unanswered) {
             has_read.set(reads);
             keep_alive.timer.as_mut().reset(Instant::now());

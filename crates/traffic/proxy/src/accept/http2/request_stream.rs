@@ -25,7 +25,12 @@ pub(crate) struct RequestStream {
 
 impl RequestStream {
     pub(super) fn new(stream: RecvStream) -> Self {
-        Self { stream, copied: VecDeque::new(), is_fresh: true, reader: Waker::noop().clone() }
+        Self {
+            stream,
+            copied: VecDeque::new(),
+            is_fresh: true,
+            reader: Waker::noop().clone(),
+        }
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
@@ -62,7 +67,11 @@ impl RequestStream {
         // h2 keeps one waker, which must stay the reader's. It repeats an error at the reader's own poll.
         let mut reader = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut reader) {
-            match self.copied.back_mut().filter(|piece| piece.len() < PIECE_BYTES) {
+            match self
+                .copied
+                .back_mut()
+                .filter(|piece| piece.len() < PIECE_BYTES)
+            {
                 Some(piece) => piece.extend_from_slice(&data),
                 None => self.copied.push_back(data.to_vec()),
             }

@@ -21,7 +21,9 @@ impl ResetScanner {
         loop {
             let skipped = bytes.len().min(self.payload_left);
             self.payload_left -= skipped;
-            let Some((byte, rest)) = bytes[skipped..].split_first() else { return found };
+            let Some((byte, rest)) = bytes[skipped..].split_first() else {
+                return found;
+            };
             (self.frame[self.filled], bytes) = (*byte, rest);
             self.filled += 1;
             if self.filled == RESET_BYTES {

@@ -25,7 +25,10 @@ const LINGER: Duration = Duration::from_secs(1);
 const SMALL_BODY_BYTES: u64 = 16 * 1024;
 
 /// Serves one stream. It must run inside `with_stall_timeout`.
-#[allow(clippy::manual_async_fn, reason = "the future must not store its arguments twice")]
+#[allow(
+    clippy::manual_async_fn,
+    reason = "the future must not store its arguments twice"
+)]
 pub(super) fn respond(
     core: Rc<Core>,
     context: Rc<Context>,
@@ -37,7 +40,11 @@ pub(super) fn respond(
         let (state, is_head) = (current_stream()?, request.method() == Method::HEAD);
         let _head = buffers.request(&request);
         let is_upload = !request.body().is_end_stream()
-            && request.body().size_hint().exact().is_none_or(|length| length > SMALL_BODY_BYTES);
+            && request
+                .body()
+                .size_hint()
+                .exact()
+                .is_none_or(|length| length > SMALL_BODY_BYTES);
         let (mut body, mut stream, is_refused) = {
             let mut answer = pin!(answer(&core, &context, request));
             let answered = poll_fn(|cx| {
@@ -52,7 +59,9 @@ pub(super) fn respond(
                 }
             });
             let response = answered.await;
-            let is_refused = response.as_ref().is_some_and(|response| response.status().as_u16() >= 300);
+            let is_refused = response
+                .as_ref()
+                .is_some_and(|response| response.status().as_u16() >= 300);
             let Some((body, stream)) =
                 response.and_then(|response| send_head(&mut reply, &buffers, response, is_head))
             else {
@@ -68,7 +77,13 @@ pub(super) fn respond(
             Box::pin(reset_after_data(&mut stream)).await;
         } else if is_upload && is_refused {
             drop(body);
-            drop(Box::pin(tokio::time::timeout(LINGER, poll_fn(|cx| stream.poll_reset(cx)))).await);
+            drop(
+                Box::pin(tokio::time::timeout(
+                    LINGER,
+                    poll_fn(|cx| stream.poll_reset(cx)),
+                ))
+                .await,
+            );
         }
         Some(())
     }
@@ -86,19 +101,32 @@ fn send_head(
     head.headers.entry(header::DATE).or_insert_with(date);
     let is_empty = body.is_end_stream();
     if !is_empty && let Some(length) = body.size_hint().exact() {
-        head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+        head.headers
+            .entry(header::CONTENT_LENGTH)
+            .or_insert_with(|| length.into());
     }
     buffers.response_head(&head.headers);
     let ends = is_empty || is_head;
-    let stream = reply.send_response(Response::from_parts(head, ()), ends).ok()?;
+    let stream = reply
+        .send_response(Response::from_parts(head, ()), ends)
+        .ok()?;
     Some(((!ends).then_some(body), stream))
 }
 
 /// Removes the headers that HTTP/2 forbids (RFC 9113 section 8.2.2). A route's edits can add them.
 fn remove_connection_headers(headers: &mut HeaderMap) {
-    const FORBIDDEN: [&str; 6] =
-        ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
-    if headers.keys().any(|name| FORBIDDEN.contains(&name.as_str())) {
+    const FORBIDDEN: [&str; 6] = [
+        "connection",
+        "keep-alive",
+        "proxy-connection",
+        "te",
+        "transfer-encoding",
+        "upgrade",
+    ];
+    if headers
+        .keys()
+        .any(|name| FORBIDDEN.contains(&name.as_str()))
+    {
         for name in FORBIDDEN {
             headers.remove(name);
         }
@@ -185,7 +213,10 @@ impl AsRef<[u8]> for EndMarker {
 /// Resets the stream once its queued frames are written, because a reset discards them.
 async fn reset_after_data(stream: &mut SendStream<Bytes>) {
     let (sender, written) = oneshot::channel();
-    if stream.send_data(Bytes::from_owner(EndMarker { _written: sender }), false).is_ok() {
+    if stream
+        .send_data(Bytes::from_owner(EndMarker { _written: sender }), false)
+        .is_ok()
+    {
         tokio::select! {
             _ = written => {}
             _ = poll_fn(|cx| stream.poll_reset(cx)) => {}

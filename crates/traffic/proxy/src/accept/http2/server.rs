@@ -46,7 +46,12 @@ enum ServerState {
 }
 
 impl Http2Server {
-    pub(crate) fn new(core: Rc<Core>, context: Rc<Context>, io: ClientStream, head_bytes_max: u32) -> Self {
+    pub(crate) fn new(
+        core: Rc<Core>,
+        context: Rc<Context>,
+        io: ClientStream,
+        head_bytes_max: u32,
+    ) -> Self {
         let traffic = Rc::<TrafficReport>::default();
         let handshake = Builder::new()
             .initial_window_size(WINDOW_BYTES)
@@ -58,7 +63,15 @@ impl Http2Server {
             .handshake(FloodGuard::new(io, Rc::clone(&traffic)));
         let state = ServerState::Handshake(Box::new(handshake));
         let buffers = StreamBuffers::new(&context.waiting.memory, head_bytes_max);
-        Self { core, context, state, traffic, buffers, must_leave: false, keep_alive: KeepAlive::new() }
+        Self {
+            core,
+            context,
+            state,
+            traffic,
+            buffers,
+            must_leave: false,
+            keep_alive: KeepAlive::new(),
+        }
     }
 
     /// Sends GOAWAY at the next poll. Open streams finish.
@@ -92,12 +105,19 @@ impl Http2Server {
             }
         }
         while let Some((request, mut reply)) = ready!(connection.poll_accept(cx)).transpose()? {
-            let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply) else {
+            let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply)
+            else {
                 continue;
             };
             let request = ClientBody::wrap_http2(request, &self.buffers);
             let buffers = Rc::clone(&self.buffers);
-            let stream = respond(Rc::clone(&self.core), Rc::clone(&self.context), buffers, request, reply);
+            let stream = respond(
+                Rc::clone(&self.core),
+                Rc::clone(&self.context),
+                buffers,
+                request,
+                reply,
+            );
             let stream = with_stall_timeout(stream);
             drop(tokio::task::spawn_local(async move {
                 let _work = permit.begin(Work::Request);
@@ -117,7 +137,8 @@ impl Future for Http2Server {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<()> {
         let polled = self.poll_streams(cx);
-        self.buffers.settle(&self.traffic, self.context.waiting.is_stalled());
+        self.buffers
+            .settle(&self.traffic, self.context.waiting.is_stalled());
         let is_malformed = matches!(&polled, Poll::Ready(Err(error)) if error.is_library()
             && matches!(error.reason(), Some(Reason::PROTOCOL_ERROR | Reason::COMPRESSION_ERROR)));
         for _ in 0..self.traffic.rejections.take() + u32::from(is_malformed) {

@@ -107,9 +107,14 @@ mod tests {
             }))
         };
         let begun = Instant::now();
-        timeout(Duration::from_secs(60), given(false)).await.unwrap();
+        timeout(Duration::from_secs(60), given(false))
+            .await
+            .unwrap();
         assert!(begun.elapsed() >= limit);
-        assert!(timeout(4 * limit, given(true)).await.is_err(), "its upstream is slow");
+        assert!(
+            timeout(4 * limit, given(true)).await.is_err(),
+            "its upstream is slow"
+        );
         assert!(current_stream().is_none());
     }
 }

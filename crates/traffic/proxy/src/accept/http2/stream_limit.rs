@@ -16,12 +16,23 @@ pub(super) fn admit(
 ) -> Option<SharePermit> {
     let permit = core.admission.stream(|| {
         let trusted = &core.table().limits.trusted_proxies;
-        ClientKey::of(Origin::of(context.client.ip(), context.port, context.scheme, headers, trusted).client)
+        ClientKey::of(
+            Origin::of(
+                context.client.ip(),
+                context.port,
+                context.scheme,
+                headers,
+                trusted,
+            )
+            .client,
+        )
     });
     if permit.is_none() && context.group.holds() {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         core.count(response.status());
         drop(reply.send_response(response, true)); // fails only if the client has left
     }

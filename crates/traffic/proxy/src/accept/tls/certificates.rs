@@ -38,7 +38,10 @@ pub(super) struct LoadedCertificate {
 }
 
 impl LoadedCertificate {
-    pub(super) fn read(spec: &CertificateSpec, provider: &CryptoProvider) -> Result<Self, CertificateError> {
+    pub(super) fn read(
+        spec: &CertificateSpec,
+        provider: &CryptoProvider,
+    ) -> Result<Self, CertificateError> {
         Self::with_chain(&read(&spec.chain)?, &spec.chain, &spec.key, provider)
     }
 
@@ -49,11 +52,13 @@ impl LoadedCertificate {
         key_path: &Path,
         provider: &CryptoProvider,
     ) -> Result<Self, CertificateError> {
-        let content =
-            |path: &Path, problem: String| CertificateError::Content { path: path.to_owned(), problem };
+        let content = |path: &Path, problem: String| CertificateError::Content {
+            path: path.to_owned(),
+            problem,
+        };
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
-        let chain =
-            chain.map_err(|error| content(chain_path, format!("not PEM: {}", pem_problem(&error))))?;
+        let chain = chain
+            .map_err(|error| content(chain_path, format!("not PEM: {}", pem_problem(&error))))?;
         let Some(own) = chain.first() else {
             return Err(content(
                 chain_path,
@@ -62,26 +67,38 @@ impl LoadedCertificate {
         };
         let (hosts, [begins, expires]) =
             names_and_times(own).map_err(|problem| content(chain_path, problem))?;
-        let pem = twinsite_connector::read_lenient_pem(key_path)
-            .map_err(|source| CertificateError::Read { path: key_path.to_owned(), source })?;
+        let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
+            CertificateError::Read {
+                path: key_path.to_owned(),
+                source,
+            }
+        })?;
         let key = PrivateKeyDer::from_pem_slice(&pem)
             .map_err(|error| content(key_path, key_problem(&pem, &error)))?;
         let has_key = |one: &CertificateDer<'static>| {
             CertifiedKey::from_der(vec![one.clone()], key.clone_key(), provider).is_ok()
         };
-        let certified = CertifiedKey::from_der(chain.clone(), key.clone_key(), provider).map_err(
-            |error| match error {
-                rustls::Error::InconsistentKeys(_) if chain.iter().any(has_key) => content(
-                    chain_path,
-                    "the certificates are in the wrong order; put the server's own first".to_owned(),
-                ),
-                rustls::Error::InconsistentKeys(_) => {
-                    CertificateError::Mismatch { chain: chain_path.to_owned(), key: key_path.to_owned() }
+        let certified =
+            CertifiedKey::from_der(chain.clone(), key.clone_key(), provider).map_err(|error| {
+                match error {
+                    rustls::Error::InconsistentKeys(_) if chain.iter().any(has_key) => content(
+                        chain_path,
+                        "the certificates are in the wrong order; put the server's own first"
+                            .to_owned(),
+                    ),
+                    rustls::Error::InconsistentKeys(_) => CertificateError::Mismatch {
+                        chain: chain_path.to_owned(),
+                        key: key_path.to_owned(),
+                    },
+                    other => content(key_path, format!("the key cannot be used: {other}")),
                 }
-                other => content(key_path, format!("the key cannot be used: {other}")),
-            },
-        )?;
-        Ok(Self { certified: Arc::new(certified), hosts, begins, expires })
+            })?;
+        Ok(Self {
+            certified: Arc::new(certified),
+            hosts,
+            begins,
+            expires,
+        })
     }
 
     /// Whether the certificate is valid at a time, in seconds since 1970.
@@ -91,24 +108,32 @@ impl LoadedCertificate {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
-    twinsite_diagnostics::read_pem(path)
-        .map_err(|source| CertificateError::Read { path: path.to_owned(), source })
+    twinsite_diagnostics::read_pem(path).map_err(|source| CertificateError::Read {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// Returns the host names and the validity period of a certificate.
 fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i64; 2]), String> {
-    let (_, parsed) =
-        X509Certificate::from_der(certificate).map_err(|error| format!("no certificate: {error}"))?;
+    let (_, parsed) = X509Certificate::from_der(certificate)
+        .map_err(|error| format!("no certificate: {error}"))?;
     let names = parsed
         .subject_alternative_name()
         .map_err(|error| format!("its subject alternative names are malformed: {error}"))?;
     // Browsers have ignored the subject's common name for years (RFC 9525 section 2).
-    let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
-        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-        _ => None,
-    });
+    let hosts = names
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            _ => None,
+        });
     let times = parsed.validity();
-    Ok((hosts.collect(), [times.not_before.timestamp(), times.not_after.timestamp()]))
+    Ok((
+        hosts.collect(),
+        [times.not_before.timestamp(), times.not_after.timestamp()],
+    ))
 }
 
 /// Certificates of the same precedence, by name.
@@ -123,23 +148,33 @@ pub(super) struct Certificates {
 impl Certificates {
     /// Indexes certificates by name. The first certificate with a name wins.
     pub(super) fn new<'a>(all: impl Iterator<Item = &'a LoadedCertificate>) -> Self {
-        let mut by_name = Self { exact: HashMap::new(), below: HashMap::new(), first: None };
+        let mut by_name = Self {
+            exact: HashMap::new(),
+            below: HashMap::new(),
+            first: None,
+        };
         for loaded in all {
             for name in &loaded.hosts {
                 let (names, name) = match name.strip_prefix("*.") {
                     Some(below) => (&mut by_name.below, below),
                     None => (&mut by_name.exact, name.as_str()),
                 };
-                names.entry(name.to_owned()).or_insert_with(|| Arc::clone(&loaded.certified));
+                names
+                    .entry(name.to_owned())
+                    .or_insert_with(|| Arc::clone(&loaded.certified));
             }
-            by_name.first.get_or_insert_with(|| Arc::clone(&loaded.certified));
+            by_name
+                .first
+                .get_or_insert_with(|| Arc::clone(&loaded.certified));
         }
         by_name
     }
 
     /// Returns the certificate for a lower-case name. A `*` matches one label (RFC 9525 section 6.3).
     fn of(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
-        self.exact.get(name).or_else(|| self.below.get(name.split_once('.')?.1))
+        self.exact
+            .get(name)
+            .or_else(|| self.below.get(name.split_once('.')?.1))
     }
 }
 
@@ -147,7 +182,9 @@ impl Certificates {
 fn select(sets: &[Certificates], name: Option<&str>) -> Option<Arc<CertifiedKey>> {
     let name = name.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
     let named = name.and_then(|name| sets.iter().find_map(|set| set.of(&name)));
-    named.or_else(|| sets.iter().find_map(|set| set.first.as_ref())).cloned()
+    named
+        .or_else(|| sets.iter().find_map(|set| set.first.as_ref()))
+        .cloned()
 }
 
 /// The active certificates. They are replaced as a whole, so a handshake sees either the old or the new ones.
@@ -174,8 +211,10 @@ impl Resolver {
     pub(super) fn set_challenges(&self, challenges: &Challenges, provider: &CryptoProvider) {
         if self.challenges.load().challenges != *challenges {
             let by_host = challenges.certificates(provider);
-            self.challenges
-                .store(Arc::new(ChallengeCertificates { challenges: challenges.clone(), by_host }));
+            self.challenges.store(Arc::new(ChallengeCertificates {
+                challenges: challenges.clone(),
+                by_host,
+            }));
         }
     }
 
@@ -193,9 +232,15 @@ impl fmt::Debug for Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_TLS])) {
+        if hello
+            .alpn()
+            .is_some_and(|protocols| protocols.eq([ACME_TLS]))
+        {
             let (name, challenges) = (hello.server_name()?, self.challenges.load());
-            let found = challenges.by_host.iter().find(|(host, _)| host.eq_ignore_ascii_case(name));
+            let found = challenges
+                .by_host
+                .iter()
+                .find(|(host, _)| host.eq_ignore_ascii_case(name));
             return found.map(|(_, certificate)| Arc::clone(certificate));
         }
         self.certificate(hello.server_name())
@@ -209,11 +254,19 @@ pub(super) mod tests {
     use std::fs;
 
     /// Writes a certificate for these names and its key into a folder.
-    pub(crate) fn written(folder: &tempfile::TempDir, name: &str, hosts: &[&str]) -> CertificateSpec {
+    pub(crate) fn written(
+        folder: &tempfile::TempDir,
+        name: &str,
+        hosts: &[&str],
+    ) -> CertificateSpec {
         let hosts: Vec<String> = hosts.iter().map(|name| (*name).to_owned()).collect();
         let Generated { cert, signing_key } = generate_simple_self_signed(hosts).unwrap();
         let path = |ending: &str| folder.path().join(format!("{name}.{ending}"));
-        let spec = CertificateSpec { name: name.parse().unwrap(), chain: path("pem"), key: path("key") };
+        let spec = CertificateSpec {
+            name: name.parse().unwrap(),
+            chain: path("pem"),
+            key: path("key"),
+        };
         fs::write(&spec.chain, cert.pem()).unwrap();
         fs::write(&spec.key, signing_key.serialize_pem()).unwrap();
         spec
@@ -227,7 +280,12 @@ pub(super) mod tests {
     fn each_name_gets_its_certificate_and_any_other_the_first() {
         let folder = tempfile::tempdir().unwrap();
         let all = [
-            loaded(&written(&folder, "one", &["meet.example.org", "also.example.org"])).unwrap(),
+            loaded(&written(
+                &folder,
+                "one",
+                &["meet.example.org", "also.example.org"],
+            ))
+            .unwrap(),
             loaded(&written(&folder, "two", &["*.example.net", "Example.NET"])).unwrap(),
         ];
         let certificates = [Certificates::new(all.iter())];
@@ -240,7 +298,13 @@ pub(super) mod tests {
             (Some("unknown.example.com"), 0),
             (None, 0),
         ] {
-            assert!(Arc::ptr_eq(&select(&certificates, name).unwrap(), &all[expected].certified), "{name:?}");
+            assert!(
+                Arc::ptr_eq(
+                    &select(&certificates, name).unwrap(),
+                    &all[expected].certified
+                ),
+                "{name:?}"
+            );
         }
         assert!(select(&[Certificates::new([].iter())], Some("meet.example.org")).is_none());
     }
@@ -250,7 +314,11 @@ pub(super) mod tests {
         let folder = tempfile::tempdir().unwrap();
         let spec = written(&folder, "one", &["a.example"]);
         for path in [&spec.chain, &spec.key] {
-            fs::write(path, format!("\u{feff}{}", fs::read_to_string(path).unwrap())).unwrap();
+            fs::write(
+                path,
+                format!("\u{feff}{}", fs::read_to_string(path).unwrap()),
+            )
+            .unwrap();
         }
         assert_eq!(loaded(&spec).unwrap().hosts, ["a.example"]);
     }
@@ -258,48 +326,89 @@ pub(super) mod tests {
     #[test]
     fn a_joined_chain_keeps_its_intermediate_or_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let (own, issuer) =
-            (written(&folder, "own", &["a.example"]), written(&folder, "issuer", &["b.example"]));
-        let [first, second] = [&own.chain, &issuer.chain].map(|path| fs::read_to_string(path).unwrap());
+        let (own, issuer) = (
+            written(&folder, "own", &["a.example"]),
+            written(&folder, "issuer", &["b.example"]),
+        );
+        let [first, second] =
+            [&own.chain, &issuer.chain].map(|path| fs::read_to_string(path).unwrap());
         for joint in ["", "\n\u{feff}", "\n "] {
             fs::write(&own.chain, [first.trim_end(), &second].join(joint)).unwrap();
             assert_eq!(loaded(&own).unwrap().certified.cert.len(), 2, "{joint:?}");
         }
-        fs::write(&own.chain, first + &second.replace(" CERTIFICATE", " TRUSTED CERTIFICATE")).unwrap();
-        assert!(loaded(&own).unwrap_err().to_string().contains("openssl x509"));
+        fs::write(
+            &own.chain,
+            first + &second.replace(" CERTIFICATE", " TRUSTED CERTIFICATE"),
+        )
+        .unwrap();
+        assert!(
+            loaded(&own)
+                .unwrap_err()
+                .to_string()
+                .contains("openssl x509")
+        );
     }
 
     #[test]
     fn a_reversed_chain_and_an_encrypted_key_are_named() {
         let folder = tempfile::tempdir().unwrap();
-        let (own, issuer) =
-            (written(&folder, "own", &["a.example"]), written(&folder, "issuer", &["b.example"]));
-        let (read, error) =
-            (|path| fs::read_to_string(path).unwrap(), || loaded(&own).unwrap_err().to_string());
+        let (own, issuer) = (
+            written(&folder, "own", &["a.example"]),
+            written(&folder, "issuer", &["b.example"]),
+        );
+        let (read, error) = (
+            |path| fs::read_to_string(path).unwrap(),
+            || loaded(&own).unwrap_err().to_string(),
+        );
         fs::write(&own.chain, read(&issuer.chain) + &read(&own.chain)).unwrap();
-        assert!(error().contains("own.pem: the certificates are in the wrong order"), "{}", error());
+        assert!(
+            error().contains("own.pem: the certificates are in the wrong order"),
+            "{}",
+            error()
+        );
         let key = read(&own.key);
         for encrypted in [
             key.replace(" PRIVATE", " ENCRYPTED PRIVATE"),
             key.replacen("KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\n\n", 1),
         ] {
             fs::write(&own.key, encrypted).unwrap();
-            assert!(error().contains("own.key: the private key has a password"), "{}", error());
+            assert!(
+                error().contains("own.key: the private key has a password"),
+                "{}",
+                error()
+            );
         }
     }
 
     #[test]
     fn errors_name_the_unusable_file() {
         let folder = tempfile::tempdir().unwrap();
-        let (one, two) = (written(&folder, "one", &["a.example"]), written(&folder, "two", &["b.example"]));
+        let (one, two) = (
+            written(&folder, "one", &["a.example"]),
+            written(&folder, "two", &["b.example"]),
+        );
         let error = |spec: CertificateSpec| loaded(&spec).unwrap_err().to_string();
-        let wrong = CertificateSpec { key: two.key.clone(), ..one.clone() };
+        let wrong = CertificateSpec {
+            key: two.key.clone(),
+            ..one.clone()
+        };
         assert!(error(wrong).contains("two.key is not the key of "));
-        let missing = CertificateSpec { chain: folder.path().join("none.pem"), ..one.clone() };
+        let missing = CertificateSpec {
+            chain: folder.path().join("none.pem"),
+            ..one.clone()
+        };
         assert!(error(missing).contains("none.pem: No such file"));
-        let swapped = CertificateSpec { chain: one.key.clone(), key: one.chain.clone(), ..one.clone() };
+        let swapped = CertificateSpec {
+            chain: one.key.clone(),
+            key: one.chain.clone(),
+            ..one.clone()
+        };
         assert!(error(swapped).contains("one.key: there is no certificate in it"));
-        fs::write(&one.chain, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
+        fs::write(
+            &one.chain,
+            "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+        )
+        .unwrap();
         assert!(error(one).contains("one.pem: no certificate: "));
     }
 }

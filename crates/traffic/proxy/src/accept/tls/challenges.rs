@@ -24,26 +24,42 @@ pub(crate) struct Challenges(Vec<ChallengeResponse>);
 
 impl Challenges {
     pub(crate) fn of(state: &State) -> Self {
-        let orders = state.acme.certificates.values().filter_map(|record| record.order.as_ref());
-        Self(orders.flat_map(|order| order.challenges.iter().cloned()).collect())
+        let orders = state
+            .acme
+            .certificates
+            .values()
+            .filter_map(|record| record.order.as_ref());
+        Self(
+            orders
+                .flat_map(|order| order.challenges.iter().cloned())
+                .collect(),
+        )
     }
 
     /// Returns the response to an `http-01` request. Unknown tokens take the routes, so that an ACME client
     /// behind the proxy keeps working.
     pub(crate) fn http_response(&self, path: &str) -> Option<Response<Bytes>> {
         let is_asked = |challenge: &&ChallengeResponse| {
-            challenge.kind == ChallengeKind::Http && path.strip_prefix(HTTP_PATH) == Some(&challenge.token)
+            challenge.kind == ChallengeKind::Http
+                && path.strip_prefix(HTTP_PATH) == Some(&challenge.token)
         };
-        let mut response =
-            Response::new(Bytes::from(self.0.iter().find(is_asked)?.key_authorization.clone()));
+        let mut response = Response::new(Bytes::from(
+            self.0.iter().find(is_asked)?.key_authorization.clone(),
+        ));
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/octet-stream"),
+        );
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         Some(response)
     }
 
     /// Generates the certificate of each `tls-alpn-01` challenge, by host name.
-    pub(super) fn certificates(&self, provider: &CryptoProvider) -> Vec<(String, Arc<CertifiedKey>)> {
+    pub(super) fn certificates(
+        &self,
+        provider: &CryptoProvider,
+    ) -> Vec<(String, Arc<CertifiedKey>)> {
         let generate = |challenge: &ChallengeResponse| match certificate(challenge, provider) {
             Ok(certificate) => Some((challenge.host.clone(), Arc::new(certificate))),
             Err(error) => {
@@ -68,7 +84,9 @@ fn certificate(
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(hash.as_ref())];
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let chain = vec![params.self_signed(&key)?.der().clone()];
-    let key = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
+    let key = provider
+        .key_provider
+        .load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
     // `from_der` would reject the critical extension.
     Ok(CertifiedKey::new(chain, key))
 }

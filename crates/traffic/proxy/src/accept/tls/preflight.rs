@@ -24,7 +24,10 @@ pub fn check_certificates(certificates: &[CertificateSpec]) -> Vec<CertificateFi
     let provider = twinsite_connector::crypto_provider();
     let now = i64::try_from(wall_clock().0 / 1_000).unwrap_or(i64::MAX);
     let finding = |spec: &CertificateSpec| match LoadedCertificate::read(spec, &provider) {
-        Err(error) => Some(CertificateFinding::Unusable(format!("certificate `{}`: {error}", spec.name))),
+        Err(error) => Some(CertificateFinding::Unusable(format!(
+            "certificate `{}`: {error}",
+            spec.name
+        ))),
         Ok(loaded) => of_times(spec.name.as_str(), loaded.begins, loaded.expires, now),
     };
     certificates.iter().filter_map(finding).collect()
@@ -32,9 +35,18 @@ pub fn check_certificates(certificates: &[CertificateSpec]) -> Vec<CertificateFi
 
 /// Returns why a certificate is not valid at `now`, or `None` if it is valid. All times are in seconds since 1970.
 pub(super) fn validity_problem(name: &str, begins: i64, expires: i64, now: i64) -> Option<String> {
-    let date = |seconds: i64| WallTime(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000));
+    let date = |seconds: i64| {
+        WallTime(
+            u64::try_from(seconds)
+                .unwrap_or_default()
+                .saturating_mul(1_000),
+        )
+    };
     if now >= expires {
-        Some(format!("certificate `{name}` has ended: renew it (it was good until {})", date(expires)))
+        Some(format!(
+            "certificate `{name}` has ended: renew it (it was good until {})",
+            date(expires)
+        ))
     } else if now < begins {
         let begins = date(begins);
         Some(format!(
@@ -68,7 +80,10 @@ mod tests {
     fn files_are_read_as_a_node_reads_them() {
         let folder = tempfile::tempdir().unwrap();
         let good = written(&folder, "good", &["a.example"]);
-        let missing = CertificateSpec { chain: folder.path().join("none.pem"), ..good.clone() };
+        let missing = CertificateSpec {
+            chain: folder.path().join("none.pem"),
+            ..good.clone()
+        };
         assert_eq!(check_certificates(std::slice::from_ref(&good)), []);
         let found = check_certificates(&[missing, good]);
         assert!(
@@ -84,7 +99,13 @@ mod tests {
             matches!(of_times("meet", 0, 3 * 86_400, 0), Some(CertificateFinding::EndsSoon(what)) if what.contains("3 days"))
         );
         for now in [4, 9] {
-            assert!(matches!(of_times("meet", 5, 9, now), Some(CertificateFinding::Unusable(_))), "{now}");
+            assert!(
+                matches!(
+                    of_times("meet", 5, 9, now),
+                    Some(CertificateFinding::Unusable(_))
+                ),
+                "{now}"
+            );
         }
     }
 }

@@ -24,18 +24,31 @@ pub(super) enum AutomaticSource {
 
 impl CertificateSources {
     pub(crate) fn of(state: &State) -> Self {
-        let Some(spec) = &state.spec else { return Self::default() };
+        let Some(spec) = &state.spec else {
+            return Self::default();
+        };
         let wanted = spec.acme_certificates();
         let mut records: Vec<_> = state.acme.certificates.iter().collect();
         records.sort_by_key(|(hosts, _)| !wanted.contains(hosts));
         let issued = records.iter().flat_map(|(hosts, record)| {
-            record.issued().map(|issued| AutomaticSource::Issued(HostNames::clone(hosts), issued.clone()))
+            record
+                .issued()
+                .map(|issued| AutomaticSource::Issued(HostNames::clone(hosts), issued.clone()))
         });
         let mut automatic: Vec<_> = issued.collect();
-        let has_none =
-            |hosts| state.acme.certificates.get(hosts).is_none_or(|record| record.current.is_none());
+        let has_none = |hosts| {
+            state
+                .acme
+                .certificates
+                .get(hosts)
+                .is_none_or(|record| record.current.is_none())
+        };
         if wanted.iter().any(has_none) {
-            let earlier = state.earlier_specs.iter().rev().flat_map(|earlier| &earlier.spec.certificates);
+            let earlier = state
+                .earlier_specs
+                .iter()
+                .rev()
+                .flat_map(|earlier| &earlier.spec.certificates);
             let mut names: Vec<_> = spec.certificates.iter().map(|file| &file.name).collect();
             for file in earlier {
                 if !names.contains(&&file.name) {
@@ -44,10 +57,17 @@ impl CertificateSources {
                 }
             }
         }
-        let available =
-            records.iter().filter(|(hosts, record)| wanted.contains(hosts) && !record.is_key_lost);
-        let last_expiry = available.filter_map(|(_, record)| Some(record.current.as_ref()?.expires)).max();
+        let available = records
+            .iter()
+            .filter(|(hosts, record)| wanted.contains(hosts) && !record.is_key_lost);
+        let last_expiry = available
+            .filter_map(|(_, record)| Some(record.current.as_ref()?.expires))
+            .max();
         let available_until = spec.acme.is_some().then(|| last_expiry.unwrap_or_default());
-        Self { files: spec.certificates.clone(), automatic, available_until }
+        Self {
+            files: spec.certificates.clone(),
+            automatic,
+            available_until,
+        }
     }
 }

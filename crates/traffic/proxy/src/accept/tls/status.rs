@@ -17,7 +17,9 @@ pub struct CertificatesState {
 impl CertificatesState {
     /// Whether every certificate is loaded, if only in an older version.
     pub fn is_complete(&self) -> bool {
-        self.certificates.iter().all(|certificate| certificate.expires.is_some())
+        self.certificates
+            .iter()
+            .all(|certificate| certificate.expires.is_some())
     }
 
     /// Returns the reason why no client can be served now; `None` if some can. One valid certificate among
@@ -33,7 +35,9 @@ impl CertificatesState {
         for certificate in self.certificates.iter().chain(&self.automatic) {
             reasons.push(match certificate.begins.zip(certificate.expires) {
                 // A valid certificate ends the search.
-                Some((begins, expires)) => validity_problem(&certificate.name, begins, expires, now)?,
+                Some((begins, expires)) => {
+                    validity_problem(&certificate.name, begins, expires, now)?
+                }
                 None => certificate.problem.clone().unwrap_or_else(not_read),
             });
         }

@@ -34,7 +34,11 @@ impl aws_lc_rs::hkdf::KeyType for Length {
 fn derive<const N: usize>(secret: &TicketSecret, purpose: &[u8]) -> Option<[u8; N]> {
     let mut derived = [0; N];
     let pseudorandom = Salt::new(HKDF_SHA256, b"twinsite").extract(secret.expose());
-    pseudorandom.expand(&[purpose], Length(N)).ok()?.fill(&mut derived).ok()?;
+    pseudorandom
+        .expand(&[purpose], Length(N))
+        .ok()?
+        .fill(&mut derived)
+        .ok()?;
     Some(derived)
 }
 
@@ -46,7 +50,10 @@ struct Key {
 impl Key {
     fn new(secret: &TicketSecret) -> Option<Self> {
         let key = UnboundKey::new(&AES_256_GCM, &derive::<32>(secret, KEY_OF)?).ok()?;
-        Some(Self { name: derive(secret, NAME_OF)?, key: LessSafeKey::new(key) })
+        Some(Self {
+            name: derive(secret, NAME_OF)?,
+            key: LessSafeKey::new(key),
+        })
     }
 }
 
@@ -66,7 +73,10 @@ struct Keys {
 
 impl Default for Tickets {
     fn default() -> Self {
-        Self { keys: Arc::default(), random: SystemRandom::new() }
+        Self {
+            keys: Arc::default(),
+            random: SystemRandom::new(),
+        }
     }
 }
 
@@ -75,14 +85,19 @@ impl Tickets {
     pub(super) fn set(&self, secrets: &[TicketSecret]) {
         if self.keys.load().secrets != secrets {
             let keys = secrets.iter().filter_map(Key::new).collect();
-            self.keys.store(Arc::new(Keys { secrets: secrets.to_vec(), keys }));
+            self.keys.store(Arc::new(Keys {
+                secrets: secrets.to_vec(),
+                keys,
+            }));
         }
     }
 }
 
 impl fmt::Debug for Tickets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tickets").field("keys", &self.keys.load().keys.len()).finish_non_exhaustive()
+        f.debug_struct("Tickets")
+            .field("keys", &self.keys.load().keys.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -93,7 +108,9 @@ impl ProducesTickets for Tickets {
 
     fn lifetime(&self) -> u32 {
         // RFC 8446 section 4.6.1: seven days at most.
-        u32::try_from(TICKET_LIFETIME.as_secs()).unwrap_or(u32::MAX).min(604_800)
+        u32::try_from(TICKET_LIFETIME.as_secs())
+            .unwrap_or(u32::MAX)
+            .min(604_800)
     }
 
     /// A ticket is key name, nonce, ciphertext and tag. The 96-bit nonce is random, so one key may issue 2^32
@@ -105,7 +122,9 @@ impl ProducesTickets for Tickets {
         self.random.fill(&mut nonce).ok()?;
         let mut hidden = plain.to_vec();
         let nonce_once = Nonce::assume_unique_for_key(nonce);
-        key.key.seal_in_place_append_tag(nonce_once, Aad::from(key.name), &mut hidden).ok()?;
+        key.key
+            .seal_in_place_append_tag(nonce_once, Aad::from(key.name), &mut hidden)
+            .ok()?;
         Some([&key.name[..], &nonce, &hidden].concat())
     }
 
@@ -119,7 +138,11 @@ impl ProducesTickets for Tickets {
         let key = keys.keys.iter().find(|key| key.name == name)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut hidden = hidden.to_vec();
-        let plain = key.key.open_in_place(nonce, Aad::from(key.name), &mut hidden).ok()?.len();
+        let plain = key
+            .key
+            .open_in_place(nonce, Aad::from(key.name), &mut hidden)
+            .ok()?
+            .len();
         hidden.truncate(plain);
         Some(hidden)
     }
@@ -132,7 +155,10 @@ mod tests {
 
     fn tickets(secrets: &[u8]) -> Tickets {
         let tickets = Tickets::default();
-        let secrets: Vec<_> = secrets.iter().map(|byte| TicketSecret::new([*byte; 32])).collect();
+        let secrets: Vec<_> = secrets
+            .iter()
+            .map(|byte| TicketSecret::new([*byte; 32]))
+            .collect();
         tickets.set(&secrets);
         tickets
     }
@@ -141,7 +167,11 @@ mod tests {
     fn another_node_with_the_same_keys_reads_a_ticket() {
         let ticket = tickets(&[1]).encrypt(b"session").unwrap();
         assert_eq!(tickets(&[1]).decrypt(&ticket).unwrap(), b"session");
-        assert_ne!(ticket, tickets(&[1]).encrypt(b"session").unwrap(), "each has a nonce of its own");
+        assert_ne!(
+            ticket,
+            tickets(&[1]).encrypt(b"session").unwrap(),
+            "each has a nonce of its own"
+        );
     }
 
     #[test]
@@ -154,7 +184,9 @@ mod tests {
     #[test]
     fn without_keys_there_are_no_tickets() {
         let none = Tickets::default();
-        assert!(!none.enabled() && none.encrypt(b"x").is_none() && none.decrypt(&[0; 64]).is_none());
+        assert!(
+            !none.enabled() && none.encrypt(b"x").is_none() && none.decrypt(&[0; 64]).is_none()
+        );
     }
 
     #[test]

@@ -38,8 +38,14 @@ impl CertificateWatcher {
         let (sender, inbox) = channel();
         let work = CertificateLoader::new(resolver, provider, key_directory);
         let state = Arc::clone(&work.state);
-        std::thread::Builder::new().name("certificates".to_owned()).spawn(move || work.run(&inbox))?;
-        Ok(Self { wanted: Mutex::default(), sender, state })
+        std::thread::Builder::new()
+            .name("certificates".to_owned())
+            .spawn(move || work.run(&inbox))?;
+        Ok(Self {
+            wanted: Mutex::default(),
+            sender,
+            state,
+        })
     }
 
     /// Sets the certificates to load.
@@ -62,7 +68,13 @@ type FileStamp = Option<(u64, u64, i64, i64, u64)>;
 
 fn mark(path: &Path) -> FileStamp {
     let found = std::fs::metadata(path).ok()?;
-    Some((found.dev(), found.ino(), found.mtime(), found.mtime_nsec(), found.len()))
+    Some((
+        found.dev(),
+        found.ino(),
+        found.mtime(),
+        found.mtime_nsec(),
+        found.len(),
+    ))
 }
 
 fn named<'a>(specs: &'a [CertificateSpec], name: &CertificateName) -> Option<&'a CertificateSpec> {
@@ -130,15 +142,23 @@ impl CertificateLoader {
         // Reload each certificate whose name or paths have changed.
         let known = std::mem::replace(&mut self.specs, sources.files);
         let specs = &self.specs;
-        self.seen.retain(|name, _| named(specs, name) == named(&known, name));
-        for (name, _) in self.loaded.extract_if(.., |name, _| named(specs, name).is_none()) {
+        self.seen
+            .retain(|name, _| named(specs, name) == named(&known, name));
+        for (name, _) in self
+            .loaded
+            .extract_if(.., |name, _| named(specs, name).is_none())
+        {
             expiry_gauge(&name).set(f64::NAN); // a series cannot be removed, and this value raises no alert
         }
         self.problems.retain(|name, _| named(specs, name).is_some());
         let mut known = std::mem::take(&mut self.automatic);
         for source in sources.automatic {
-            let kept = known.iter().position(|(old, _)| *old == source).map(|index| known.swap_remove(index));
-            self.automatic.push(kept.unwrap_or((source, Err(String::new()))));
+            let kept = known
+                .iter()
+                .position(|(old, _)| *old == source)
+                .map(|index| known.swap_remove(index));
+            self.automatic
+                .push(kept.unwrap_or((source, Err(String::new()))));
         }
         self.available_until = sources.available_until;
         self.reload_changed();
@@ -156,13 +176,20 @@ impl CertificateLoader {
     /// Loads the automatic certificates whose keys were missing, and returns whether one has arrived.
     fn load_automatic(&mut self) -> bool {
         let mut changed = false;
-        for (source, result) in self.automatic.iter_mut().filter(|(_, result)| result.is_err()) {
+        for (source, result) in self
+            .automatic
+            .iter_mut()
+            .filter(|(_, result)| result.is_err())
+        {
             *result = match source {
                 AutomaticSource::FormerFile(spec) => {
                     LoadedCertificate::read(spec, &self.provider).map_err(|error| error.to_string())
                 }
                 AutomaticSource::Issued(hosts, issued) => {
-                    let (name, key) = (hosts.to_string(), self.key_directory.join(issued.key.file_name()));
+                    let (name, key) = (
+                        hosts.to_string(),
+                        self.key_directory.join(issued.key.file_name()),
+                    );
                     LoadedCertificate::with_chain(
                         issued.chain.as_bytes(),
                         Path::new(&name),
@@ -180,16 +207,23 @@ impl CertificateLoader {
     }
 
     fn files(&self) -> impl Iterator<Item = &LoadedCertificate> {
-        self.specs.iter().filter_map(|spec| self.loaded.get(&spec.name))
+        self.specs
+            .iter()
+            .filter_map(|spec| self.loaded.get(&spec.name))
     }
 
     fn automatic(&self) -> impl Iterator<Item = &LoadedCertificate> {
-        self.automatic.iter().filter_map(|(_, result)| result.as_ref().ok())
+        self.automatic
+            .iter()
+            .filter_map(|(_, result)| result.as_ref().ok())
     }
 
     fn current_validity(&self) -> Vec<bool> {
         let now = unix_seconds();
-        self.files().chain(self.automatic()).map(|loaded| loaded.is_valid(now)).collect()
+        self.files()
+            .chain(self.automatic())
+            .map(|loaded| loaded.is_valid(now))
+            .collect()
     }
 
     /// Reloads changed files and returns whether the state changed.
@@ -198,7 +232,8 @@ impl CertificateLoader {
         for spec in self.specs.clone() {
             let marks = [mark(&spec.chain), mark(&spec.key)];
             // Retry unusable files, because they may have been read while being written.
-            if self.seen.get(&spec.name) == Some(&marks) && !self.problems.contains_key(&spec.name) {
+            if self.seen.get(&spec.name) == Some(&marks) && !self.problems.contains_key(&spec.name)
+            {
                 continue;
             }
             self.seen.insert(spec.name.clone(), marks);
@@ -208,7 +243,11 @@ impl CertificateLoader {
         changed
     }
 
-    fn note(&mut self, name: CertificateName, read: Result<LoadedCertificate, CertificateError>) -> bool {
+    fn note(
+        &mut self,
+        name: CertificateName,
+        read: Result<LoadedCertificate, CertificateError>,
+    ) -> bool {
         match read {
             Ok(loaded) => {
                 tracing::info!(certificate = %name, hosts = ?loaded.hosts, "loaded a certificate");
@@ -241,16 +280,25 @@ impl CertificateLoader {
             Certificates::new(self.automatic().filter(|loaded| loaded.is_valid(now))),
             Certificates::new(self.files().chain(self.automatic())),
         ]);
-        let state =
-            |name: String, loaded: Option<&LoadedCertificate>, problem: Option<&String>| CertificateState {
+        let state = |name: String, loaded: Option<&LoadedCertificate>, problem: Option<&String>| {
+            CertificateState {
                 name,
-                hosts: loaded.map(|loaded| loaded.hosts.clone()).unwrap_or_default(),
+                hosts: loaded
+                    .map(|loaded| loaded.hosts.clone())
+                    .unwrap_or_default(),
                 begins: loaded.map(|loaded| loaded.begins),
                 expires: loaded.map(|loaded| loaded.expires),
                 problem: problem.cloned(),
-            };
+            }
+        };
         let files = self.specs.iter().map(|spec| &spec.name);
-        let files = files.map(|name| state(name.to_string(), self.loaded.get(name), self.problems.get(name)));
+        let files = files.map(|name| {
+            state(
+                name.to_string(),
+                self.loaded.get(name),
+                self.problems.get(name),
+            )
+        });
         let automatic = self.automatic.iter().map(|(source, result)| {
             let name = match source {
                 AutomaticSource::Issued(hosts, _) => hosts.to_string(),

@@ -49,10 +49,20 @@ impl AffinityCookie {
     pub(super) fn read(name: &'static str, scheme: Scheme, headers: &HeaderMap) -> Self {
         let lines = headers.get_all(header::COOKIE).iter();
         let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let value =
-            pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
-        let entries = value.unwrap_or_default().split(|byte| *byte == b'.').take(ENTRIES_MAX);
-        Self { name, scheme, entries: entries.filter_map(Entry::parse).collect() }
+        let value = pairs.find_map(|pair| {
+            pair.trim_ascii()
+                .strip_prefix(name.as_bytes())?
+                .strip_prefix(b"=")
+        });
+        let entries = value
+            .unwrap_or_default()
+            .split(|byte| *byte == b'.')
+            .take(ENTRIES_MAX);
+        Self {
+            name,
+            scheme,
+            entries: entries.filter_map(Entry::parse).collect(),
+        }
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
@@ -60,16 +70,34 @@ impl AffinityCookie {
     }
 
     /// The `Set-Cookie` value that puts `new` in place of the route's entries. `None` if the client already has it.
-    pub(super) fn replacing(&self, new: Entry, is_of_route: impl Fn(Entry) -> bool) -> Option<HeaderValue> {
+    pub(super) fn replacing(
+        &self,
+        new: Entry,
+        is_of_route: impl Fn(Entry) -> bool,
+    ) -> Option<HeaderValue> {
         if self.entries().find(|entry| is_of_route(*entry)) == Some(new) {
             return None;
         }
-        let others = self.entries().filter(|entry| *entry != new && !is_of_route(*entry));
-        let entries: Vec<_> =
-            std::iter::once(new).chain(others).take(ENTRIES_MAX).map(|entry| entry.to_string()).collect();
+        let others = self
+            .entries()
+            .filter(|entry| *entry != new && !is_of_route(*entry));
+        let entries: Vec<_> = std::iter::once(new)
+            .chain(others)
+            .take(ENTRIES_MAX)
+            .map(|entry| entry.to_string())
+            .collect();
         // An identity provider may return by a cross-site POST. Browsers accept `SameSite=None` only with `Secure`.
-        let scope = if self.scheme == Scheme::Https { "Secure; SameSite=None" } else { "SameSite=Lax" };
-        HeaderValue::from_str(&format!("{}={}; Path=/; HttpOnly; {scope}", self.name, entries.join("."))).ok()
+        let scope = if self.scheme == Scheme::Https {
+            "Secure; SameSite=None"
+        } else {
+            "SameSite=Lax"
+        };
+        HeaderValue::from_str(&format!(
+            "{}={}; Path=/; HttpOnly; {scope}",
+            self.name,
+            entries.join(".")
+        ))
+        .ok()
     }
 }
 
@@ -78,13 +106,18 @@ mod tests {
     use super::*;
 
     fn read(line: HeaderValue) -> AffinityCookie {
-        AffinityCookie::read("c", Scheme::Https, &HeaderMap::from_iter([(header::COOKIE, line)]))
+        AffinityCookie::read(
+            "c",
+            Scheme::Https,
+            &HeaderMap::from_iter([(header::COOKIE, line)]),
+        )
     }
 
     #[test]
     fn a_new_entry_replaces_only_those_of_its_route() {
-        let cookie =
-            read(HeaderValue::from_bytes(b"cc=\xff; c=0000000000000001.junk.0000000000000009").unwrap());
+        let cookie = read(
+            HeaderValue::from_bytes(b"cc=\xff; c=0000000000000001.junk.0000000000000009").unwrap(),
+        );
         let is_of_route = |entry| matches!(entry, Entry::Upstream(1 | 2));
         assert_eq!(cookie.replacing(Entry::Upstream(1), is_of_route), None);
         assert_eq!(

@@ -29,7 +29,10 @@ pub(crate) struct SidTable {
 
 impl Default for SidTable {
     fn default() -> Self {
-        Self { generations: Mutex::default(), lookups: Semaphore::new(LOOKUPS_MAX) }
+        Self {
+            generations: Mutex::default(),
+            lookups: Semaphore::new(LOOKUPS_MAX),
+        }
     }
 }
 
@@ -48,11 +51,18 @@ impl SidTable {
 
     /// The upstream of a session that this node knows.
     pub(crate) fn get(&self, key: RoomKey) -> Option<UpstreamName> {
-        self.generations().iter().find_map(|sessions| sessions.get(&key)).cloned()
+        self.generations()
+            .iter()
+            .find_map(|sessions| sessions.get(&key))
+            .cloned()
     }
 
     /// The upstream of a session that this node or a peer knows. Counts as use of the session.
-    pub(super) async fn find(&self, key: RoomKey, rooms: &dyn RoomDirectory) -> Option<UpstreamName> {
+    pub(super) async fn find(
+        &self,
+        key: RoomKey,
+        rooms: &dyn RoomDirectory,
+    ) -> Option<UpstreamName> {
         let upstream = if let Some(upstream) = self.get(key) {
             upstream
         } else {
@@ -74,22 +84,35 @@ pub(crate) struct SidRecorder {
 
 impl SidRecorder {
     pub(super) fn new(table: Arc<SidTable>, cluster: ClusterName, upstream: UpstreamName) -> Self {
-        Self { table, cluster, upstream, start: Vec::new() }
+        Self {
+            table,
+            cluster,
+            upstream,
+            start: Vec::new(),
+        }
     }
 
     /// Takes the next part of the body. Returns whether the search is over.
     pub(crate) fn read(&mut self, data: &[u8]) -> bool {
-        self.start.extend_from_slice(&data[..data.len().min(SEARCH_BYTES - self.start.len())]);
+        self.start
+            .extend_from_slice(&data[..data.len().min(SEARCH_BYTES - self.start.len())]);
         let text = String::from_utf8_lossy(&self.start);
-        let Some(sid) = find_sid(&text) else { return self.start.len() == SEARCH_BYTES };
-        self.table.insert(key(&self.cluster, sid), self.upstream.clone());
+        let Some(sid) = find_sid(&text) else {
+            return self.start.len() == SEARCH_BYTES;
+        };
+        self.table
+            .insert(key(&self.cluster, sid), self.upstream.clone());
         true
     }
 }
 
 /// The `sid` of an open packet. The framing in front of its JSON differs between protocol versions.
 fn find_sid(text: &str) -> Option<&str> {
-    let value = text.split_once("\"sid\"")?.1.trim_start().strip_prefix(':')?;
+    let value = text
+        .split_once("\"sid\"")?
+        .1
+        .trim_start()
+        .strip_prefix(':')?;
     Some(value.trim_start().strip_prefix('"')?.split_once('"')?.0)
 }
 
@@ -106,8 +129,11 @@ mod tests {
 
     fn recorded(body: &[u8], part_bytes: usize) -> Vec<RoomKey> {
         let table = Arc::<SidTable>::default();
-        let mut recorder =
-            SidRecorder::new(Arc::clone(&table), "test".parse().unwrap(), "one".parse().unwrap());
+        let mut recorder = SidRecorder::new(
+            Arc::clone(&table),
+            "test".parse().unwrap(),
+            "one".parse().unwrap(),
+        );
         let _over = body.chunks(part_bytes).any(|part| recorder.read(part));
         table.generations()[0].keys().copied().collect()
     }
@@ -124,7 +150,10 @@ mod tests {
         let (table, upstream) = (SidTable::default(), UpstreamName::new("one").unwrap());
         let key = |number: usize| RoomKey((number as u128).to_le_bytes());
         (0..=2 * SESSIONS_KEPT).for_each(|number| table.insert(key(number), upstream.clone()));
-        assert_eq!([table.get(key(0)), table.get(key(SESSIONS_KEPT))], [None, Some(upstream)]);
+        assert_eq!(
+            [table.get(key(0)), table.get(key(SESSIONS_KEPT))],
+            [None, Some(upstream)]
+        );
     }
 
     proptest::proptest! {

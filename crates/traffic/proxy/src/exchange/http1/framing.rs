@@ -98,7 +98,9 @@ impl Framing {
                     None => return Ok(BodyItem::More),
                 },
                 Self::Trailers => {
-                    let Some(trailers) = trailers(read)? else { return Ok(BodyItem::More) };
+                    let Some(trailers) = trailers(read)? else {
+                        return Ok(BodyItem::More);
+                    };
                     *self = Self::Ended;
                     if !trailers.is_empty() {
                         return Ok(BodyItem::Trailers(trailers));
@@ -169,7 +171,8 @@ fn size(read: &mut Bytes) -> Result<Option<u64>, ProtocolViolation> {
 /// Whether every line ends with CRLF. Some parsers accept a bare line feed, and would see a different chunk after it.
 fn has_only_crlf(read: &[u8]) -> bool {
     let mut before = 0;
-    read.iter().all(|byte| std::mem::replace(&mut before, *byte) == b'\r' || *byte != b'\n')
+    read.iter()
+        .all(|byte| std::mem::replace(&mut before, *byte) == b'\r' || *byte != b'\n')
 }
 
 /// Parses the trailers once they are complete.
@@ -183,8 +186,12 @@ fn trailers(read: &mut Bytes) -> Result<Option<HeaderMap>, ProtocolViolation> {
     };
     let mut map = HeaderMap::new();
     for line in lines {
-        let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Chunk)?;
-        map.append(name, HeaderValue::from_bytes(line.value).map_err(|_| ProtocolViolation::Chunk)?);
+        let name =
+            HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Chunk)?;
+        map.append(
+            name,
+            HeaderValue::from_bytes(line.value).map_err(|_| ProtocolViolation::Chunk)?,
+        );
     }
     read.advance(length);
     Ok(Some(map))
@@ -211,7 +218,11 @@ mod tests {
                 }
                 BodyItem::Trailers(map) => trailers += map.len(),
                 BodyItem::End => {
-                    let rest: Vec<_> = read.iter().copied().chain(pieces.flatten().copied()).collect();
+                    let rest: Vec<_> = read
+                        .iter()
+                        .copied()
+                        .chain(pieces.flatten().copied())
+                        .collect();
                     return Ok((data, trailers, rest));
                 }
                 BodyItem::More => match pieces.next() {
@@ -226,13 +237,23 @@ mod tests {
     fn the_body_end_is_found_for_any_read_size() {
         let chunked = b"4\r\nWiki\r\n6;name=\"a;b\"\r\npedia \r\nE\r\nin \r\n\r\nchunks.\r\n0\r\nX-Sum: 1\r\n\r\nHTTP/1.1";
         for at_a_time in [1, 2, 3, 7, 1_000] {
-            let whole = Ok((b"Wikipedia in \r\n\r\nchunks.".to_vec(), 1, b"HTTP/1.1".to_vec()));
+            let whole = Ok((
+                b"Wikipedia in \r\n\r\nchunks.".to_vec(),
+                1,
+                b"HTTP/1.1".to_vec(),
+            ));
             assert_eq!(body(Framing::Size, chunked, at_a_time), whole);
             let counted = Ok((b"Wiki".to_vec(), 0, b"pedia".to_vec()));
             assert_eq!(body(Framing::Length(4), b"Wikipedia", at_a_time), counted);
-            assert_eq!(body(Framing::Close, b"Wiki", at_a_time), Ok((b"Wiki".to_vec(), 0, Vec::new())));
+            assert_eq!(
+                body(Framing::Close, b"Wiki", at_a_time),
+                Ok((b"Wiki".to_vec(), 0, Vec::new()))
+            );
         }
-        assert_eq!(body(Framing::Length(0), b"x", 1), Ok((Vec::new(), 0, b"x".to_vec())));
+        assert_eq!(
+            body(Framing::Length(0), b"x", 1),
+            Ok((Vec::new(), 0, b"x".to_vec()))
+        );
     }
 
     #[test]
@@ -240,15 +261,47 @@ mod tests {
         for (framing, sent, problem) in [
             (Framing::Length(5), &b"Wiki"[..], ProtocolViolation::CutOff),
             (Framing::Size, b"4\r\nWiki\r\n", ProtocolViolation::CutOff),
-            (Framing::Size, b"4\r\nWiki\r\n0\r\n", ProtocolViolation::CutOff),
+            (
+                Framing::Size,
+                b"4\r\nWiki\r\n0\r\n",
+                ProtocolViolation::CutOff,
+            ),
             (Framing::Size, b"\r\n\r\n", ProtocolViolation::Chunk),
-            (Framing::Size, b"-4\r\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
-            (Framing::Size, b"0x4\r\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
-            (Framing::Size, b"4;a\nb\r\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
-            (Framing::Size, b"4\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
-            (Framing::Size, b"4\r\nWikipedia\r\n0\r\n\r\n", ProtocolViolation::Chunk),
-            (Framing::Size, b"11111111111111111\r\n", ProtocolViolation::Chunk),
-            (Framing::Size, b"0\r\nbad trailer\r\n\r\n", ProtocolViolation::Chunk),
+            (
+                Framing::Size,
+                b"-4\r\nWiki\r\n0\r\n\r\n",
+                ProtocolViolation::Chunk,
+            ),
+            (
+                Framing::Size,
+                b"0x4\r\nWiki\r\n0\r\n\r\n",
+                ProtocolViolation::Chunk,
+            ),
+            (
+                Framing::Size,
+                b"4;a\nb\r\nWiki\r\n0\r\n\r\n",
+                ProtocolViolation::Chunk,
+            ),
+            (
+                Framing::Size,
+                b"4\nWiki\r\n0\r\n\r\n",
+                ProtocolViolation::Chunk,
+            ),
+            (
+                Framing::Size,
+                b"4\r\nWikipedia\r\n0\r\n\r\n",
+                ProtocolViolation::Chunk,
+            ),
+            (
+                Framing::Size,
+                b"11111111111111111\r\n",
+                ProtocolViolation::Chunk,
+            ),
+            (
+                Framing::Size,
+                b"0\r\nbad trailer\r\n\r\n",
+                ProtocolViolation::Chunk,
+            ),
         ] {
             for at_a_time in [1, 1_000] {
                 assert_eq!(
@@ -260,16 +313,25 @@ mod tests {
             }
         }
         let endless = [&b"4;"[..], &[b'x'; 2 * LINE_MAX]].concat();
-        assert_eq!(body(Framing::Size, &endless, 1_000), Err(ProtocolViolation::Chunk));
+        assert_eq!(
+            body(Framing::Size, &endless, 1_000),
+            Err(ProtocolViolation::Chunk)
+        );
     }
 
     #[test]
     fn a_buffered_terminator_is_reported_with_the_last_data() {
         let mut read = Bytes::from_static(b"4\r\nWiki\r\n0\r\n\r\n");
         let mut framing = Framing::Size;
-        assert_eq!(framing.next(&mut read), Ok(BodyItem::Data(Bytes::from_static(b"Wiki"))));
+        assert_eq!(
+            framing.next(&mut read),
+            Ok(BodyItem::Data(Bytes::from_static(b"Wiki")))
+        );
         assert!(framing.is_over(&mut read) && read.is_empty());
-        let (mut framing, mut read) = (Framing::Chunk(0), Bytes::from_static(b"\r\n0\r\nX-Sum: 1\r\n\r\n"));
+        let (mut framing, mut read) = (
+            Framing::Chunk(0),
+            Bytes::from_static(b"\r\n0\r\nX-Sum: 1\r\n\r\n"),
+        );
         assert!(!framing.is_over(&mut read), "trailers come first");
     }
 

@@ -2,7 +2,11 @@
 //!
 //! A response that is accepted here must mean the same to hyper. Any disagreement about where a response ends
 //! would allow response smuggling.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a failed check ends the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a failed check ends the test"
+)]
 
 use super::framing::{BodyItem, Framing};
 use super::head;
@@ -55,7 +59,11 @@ async fn theirs(sent: &[u8]) -> Option<ParsedResponse> {
         };
         let (answered, _sent) = tokio::join!(answered, server);
         let (parts, body) = answered.ok()?.into_parts();
-        Some((parts.status, parts.headers, body.collect().await.ok()?.to_bytes().to_vec()))
+        Some((
+            parts.status,
+            parts.headers,
+            body.collect().await.ok()?.to_bytes().to_vec(),
+        ))
     };
     let (read, _ended) = tokio::join!(talk, connection);
     read
@@ -63,17 +71,27 @@ async fn theirs(sent: &[u8]) -> Option<ParsedResponse> {
 
 /// Checks the reader of responses on one input.
 pub fn check_response(sent: &[u8]) {
-    let Some((status, headers, body)) = ours(sent) else { return };
+    let Some((status, headers, body)) = ours(sent) else {
+        return;
+    };
     if status == StatusCode::SWITCHING_PROTOCOLS {
         return;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
     let Some((their_status, their_headers, their_body)) = runtime.block_on(theirs(sent)) else {
         panic!("hyper refuses {:?}", String::from_utf8_lossy(sent))
     };
     assert_eq!((status, body), (their_status, their_body));
     for (name, value) in &headers {
-        assert!(their_headers.get_all(name).iter().any(|theirs| theirs == value), "{name}");
+        assert!(
+            their_headers
+                .get_all(name)
+                .iter()
+                .any(|theirs| theirs == value),
+            "{name}"
+        );
     }
 }
 

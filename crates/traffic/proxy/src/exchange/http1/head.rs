@@ -34,10 +34,18 @@ pub(super) fn read(
     asked_for_head: bool,
     bytes_max: usize,
 ) -> Result<Option<(usize, Head)>, ProtocolViolation> {
-    match parse(read, asked_for_head, bytes_max, &mut [const { MaybeUninit::uninit() }; HEADERS_USUAL]) {
-        Err(ProtocolViolation::TooManyHeaders) => {
-            parse(read, asked_for_head, bytes_max, &mut vec![MaybeUninit::uninit(); HEADERS_MAX])
-        }
+    match parse(
+        read,
+        asked_for_head,
+        bytes_max,
+        &mut [const { MaybeUninit::uninit() }; HEADERS_USUAL],
+    ) {
+        Err(ProtocolViolation::TooManyHeaders) => parse(
+            read,
+            asked_for_head,
+            bytes_max,
+            &mut vec![MaybeUninit::uninit(); HEADERS_MAX],
+        ),
         parsed => parsed,
     }
 }
@@ -49,7 +57,8 @@ fn parse<'a>(
     lines: &mut [MaybeUninit<httparse::Header<'a>>],
 ) -> Result<Option<(usize, Head)>, ProtocolViolation> {
     let mut parsed = httparse::Response::new(&mut []);
-    let parsing = ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, read, lines);
+    let parsing =
+        ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, read, lines);
     let length = match parsing {
         Ok(Status::Complete(length)) if length <= bytes_max => length,
         Ok(Status::Partial) if read.len() < bytes_max => return Ok(None),
@@ -59,16 +68,25 @@ fn parse<'a>(
         Err(httparse::Error::HeaderValue) => return Err(ProtocolViolation::HeaderValue),
         Err(_) => return Err(ProtocolViolation::Head),
     };
-    let status =
-        parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(ProtocolViolation::Head)?;
-    let version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
+    let status = parsed
+        .code
+        .and_then(|code| StatusCode::from_u16(code).ok())
+        .ok_or(ProtocolViolation::Head)?;
+    let version = if parsed.version == Some(1) {
+        Version::HTTP_11
+    } else {
+        Version::HTTP_10
+    };
     let mut framing_headers = FramingHeaders::default();
     let mut headers = HeaderMap::with_capacity(parsed.headers.len());
     for line in &*parsed.headers {
-        let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Head)?;
+        let name =
+            HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Head)?;
         let value = HeaderValue::from_maybe_shared(read.slice_ref(line.value))
             .map_err(|_| ProtocolViolation::Head)?;
-        if framing_headers.is_for_clients(&name, &value) || status == StatusCode::SWITCHING_PROTOCOLS {
+        if framing_headers.is_for_clients(&name, &value)
+            || status == StatusCode::SWITCHING_PROTOCOLS
+        {
             headers.append(name, value);
         }
     }
@@ -83,12 +101,22 @@ fn parse<'a>(
     let keeps_alive = framing != Framing::Close && framing_headers.keeps_alive(version);
     let mut response = Response::new(());
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
-    if let Some(reason) = parsed.reason.filter(|reason| Some(*reason) != status.canonical_reason())
+    if let Some(reason) = parsed
+        .reason
+        .filter(|reason| Some(*reason) != status.canonical_reason())
         && let Ok(reason) = ReasonPhrase::try_from(reason.as_bytes())
     {
         response.extensions_mut().insert(reason);
     }
-    Ok(Some((length, Head { response, framing, keeps_alive, idle_max: framing_headers.idle_max })))
+    Ok(Some((
+        length,
+        Head {
+            response,
+            framing,
+            keeps_alive,
+            idle_max: framing_headers.idle_max,
+        },
+    )))
 }
 
 /// The framing and connection information in a head.
@@ -117,11 +145,13 @@ impl FramingHeaders {
                 return std::mem::replace(&mut self.length, length).is_none();
             }
             "transfer-encoding" => {
-                self.is_unclear |= self.is_chunked || !value.as_bytes().eq_ignore_ascii_case(b"chunked");
+                self.is_unclear |=
+                    self.is_chunked || !value.as_bytes().eq_ignore_ascii_case(b"chunked");
                 self.is_chunked = true;
             }
             "connection" => {
-                let says = |wanted: &str| tokens(value).any(|token| token.eq_ignore_ascii_case(wanted));
+                let says =
+                    |wanted: &str| tokens(value).any(|token| token.eq_ignore_ascii_case(wanted));
                 self.closes |= says("close");
                 self.keeps_alive |= says("keep-alive");
                 self.named.extend(named_in(value));
@@ -167,13 +197,18 @@ fn idle_max(value: &HeaderValue) -> Option<Duration> {
         .filter_map(|it| it.split_once('='))
         .find(|(name, _)| name.eq_ignore_ascii_case("timeout"))?;
     let timeout = Duration::from_secs(seconds.parse().ok()?);
-    Some(timeout.saturating_sub(Duration::from_secs(1)).max(timeout / 2))
+    Some(
+        timeout
+            .saturating_sub(Duration::from_secs(1))
+            .max(timeout / 2),
+    )
 }
 
 /// Parses a length that consists only of digits.
 fn content_length(value: &[u8]) -> Option<u64> {
-    let digits =
-        std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
+    let digits = std::str::from_utf8(value)
+        .ok()
+        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
     digits.parse().ok()
 }
 
@@ -201,17 +236,34 @@ mod tests {
         );
         assert_eq!((head.framing, head.keeps_alive), (Framing::Length(2), true));
         let headers = head.response.headers();
-        assert_eq!(headers.get_all("set-cookie").iter().collect::<Vec<_>>(), ["a=1", "b=2"]);
-        assert_eq!((headers.len(), &headers["content-length"]), (3, &HeaderValue::from_static("2")));
-        assert_eq!(head.response.extensions().get::<ReasonPhrase>().unwrap().as_bytes(), b"Fine");
+        assert_eq!(
+            headers.get_all("set-cookie").iter().collect::<Vec<_>>(),
+            ["a=1", "b=2"]
+        );
+        assert_eq!(
+            (headers.len(), &headers["content-length"]),
+            (3, &HeaderValue::from_static("2"))
+        );
+        assert_eq!(
+            head.response
+                .extensions()
+                .get::<ReasonPhrase>()
+                .unwrap()
+                .as_bytes(),
+            b"Fine"
+        );
     }
 
     #[test]
     fn ambiguous_framing_is_rejected() {
         let framing = |status: &str, header_lines: &str| {
-            head(&format!("HTTP/1.1 {status} \r\n{header_lines}\r\n")).map(|head| head.unwrap().1.framing)
+            head(&format!("HTTP/1.1 {status} \r\n{header_lines}\r\n"))
+                .map(|head| head.unwrap().1.framing)
         };
-        assert_eq!(framing("200", "Transfer-Encoding: Chunked\r\n"), Ok(Framing::Size));
+        assert_eq!(
+            framing("200", "Transfer-Encoding: Chunked\r\n"),
+            Ok(Framing::Size)
+        );
         assert_eq!(framing("200", ""), Ok(Framing::Close));
         assert_eq!(framing("304", "Content-Length: 9\r\n"), Ok(Framing::Ended));
         assert_eq!(framing("204", ""), Ok(Framing::Ended));
@@ -225,9 +277,17 @@ mod tests {
             "Transfer-Encoding: gzip, chunked\r\n",
             "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n",
         ] {
-            assert_eq!(framing("200", unclear), Err(ProtocolViolation::Length), "{unclear}");
+            assert_eq!(
+                framing("200", unclear),
+                Err(ProtocolViolation::Length),
+                "{unclear}"
+            );
             let empty = whole(&format!("HTTP/1.1 304 \r\n{unclear}\r\n"));
-            assert_eq!(empty.response.headers().get(CONTENT_LENGTH), None, "{unclear}");
+            assert_eq!(
+                empty.response.headers().get(CONTENT_LENGTH),
+                None,
+                "{unclear}"
+            );
         }
         let old = head("HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
         assert!(matches!(old, Err(ProtocolViolation::Length)));
@@ -236,11 +296,19 @@ mod tests {
     #[test]
     fn keep_alive_follows_the_version_and_connection_header() {
         let kept = |version: &str, header_lines: &str| {
-            whole(&format!("HTTP/{version} 200 OK\r\nContent-Length: 0\r\n{header_lines}\r\n")).keeps_alive
+            whole(&format!(
+                "HTTP/{version} 200 OK\r\nContent-Length: 0\r\n{header_lines}\r\n"
+            ))
+            .keeps_alive
         };
-        assert!(kept("1.1", "") && !kept("1.1", "Connection: x, Close\r\nConnection: keep-alive\r\n"));
+        assert!(
+            kept("1.1", "") && !kept("1.1", "Connection: x, Close\r\nConnection: keep-alive\r\n")
+        );
         assert!(!kept("1.0", "") && kept("1.0", "Connection: keep-alive\r\n"));
-        assert!(!whole("HTTP/1.1 200 OK\r\n\r\n").keeps_alive, "it ends with its body");
+        assert!(
+            !whole("HTTP/1.1 200 OK\r\n\r\n").keeps_alive,
+            "it ends with its body"
+        );
     }
 
     #[test]
@@ -250,13 +318,17 @@ mod tests {
             assert!(matches!(head(&text[..end]), Ok(None)), "{end}");
         }
         for wrong in ["HTTP/2 200 OK\r\n", "hello\r\n", "HTTP/1.1 099 OK\r\n\r\n"] {
-            assert!(matches!(head(wrong), Err(ProtocolViolation::Head)), "{wrong}");
+            assert!(
+                matches!(head(wrong), Err(ProtocolViolation::Head)),
+                "{wrong}"
+            );
         }
         let many = "A: 1\r\n".repeat(HEADERS_MAX + 1);
         let long = format!("A: {}\r\n", "x".repeat(BYTES_MAX));
-        for (large, violation) in
-            [(many, ProtocolViolation::TooManyHeaders), (long, ProtocolViolation::HeadTooLarge)]
-        {
+        for (large, violation) in [
+            (many, ProtocolViolation::TooManyHeaders),
+            (long, ProtocolViolation::HeadTooLarge),
+        ] {
             let text = format!("HTTP/1.1 200 OK\r\n{large}");
             assert_eq!(head(&text).err(), Some(violation));
         }

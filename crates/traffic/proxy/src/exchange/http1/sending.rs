@@ -66,7 +66,12 @@ impl RequestWriter {
         let mut head = std::mem::take(&mut self.head);
         head.clear();
         head.reserve(HEAD_USUAL);
-        for part in [request.method.as_str(), " ", request.target.as_str(), " HTTP/1.1\r\n"] {
+        for part in [
+            request.method.as_str(),
+            " ",
+            request.target.as_str(),
+            " HTTP/1.1\r\n",
+        ] {
             head.extend_from_slice(part.as_bytes());
         }
         let mut line = |name: &HeaderName, value: &HeaderValue| {
@@ -85,12 +90,20 @@ impl RequestWriter {
             Some(None) => head.write_all(b"transfer-encoding: chunked\r\n\r\n"),
         };
         let upload = body.as_ref().map(RequestBody::upload);
-        *self = Self { head, body, upload, is_chunked: length == Some(None), ..Self::default() };
+        *self = Self {
+            head,
+            body,
+            upload,
+            is_chunked: length == Some(None),
+            ..Self::default()
+        };
     }
 
     /// Returns the time since which the request has been waiting for the upstream.
     pub(super) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
-        self.upload.as_ref().map_or(begun, |upload| upload.upstreams_turn_since(begun))
+        self.upload
+            .as_ref()
+            .map_or(begun, |upload| upload.upstreams_turn_since(begun))
     }
 
     /// Whether the whole request has been sent.
@@ -109,17 +122,26 @@ impl RequestWriter {
 
     /// Returns the body of a request that was not sent.
     pub(super) fn take_back(&mut self) -> Option<RequestBody> {
-        let (data, taken) = (std::mem::take(&mut self.data), std::mem::take(&mut self.taken));
+        let (data, taken) = (
+            std::mem::take(&mut self.data),
+            std::mem::take(&mut self.taken),
+        );
         let mut body = self.body.take()?;
         body.put_back(if taken.is_empty() { data } else { taken });
         Some(body)
     }
 
     /// Sends as much as both sides allow. Ready once sending has finished or failed.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<Result<(), SendError>> {
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &mut Stream,
+    ) -> Poll<Result<(), SendError>> {
         loop {
             // The first body part is written together with the head.
-            if !self.has_more() || (!self.has_begun && self.data.is_empty() && self.taken.is_empty()) {
+            if !self.has_more()
+                || (!self.has_begun && self.data.is_empty() && self.taken.is_empty())
+            {
                 self.take_of_body(cx).map_err(|error| {
                     self.is_broken = true;
                     SendError::Body(error)
@@ -129,10 +151,17 @@ impl RequestWriter {
                 return Poll::Ready(Ok(()));
             }
             if !self.has_more() {
-                let flushed =
-                    if self.unflushed { ready!(Pin::new(&mut *stream).poll_flush(cx)) } else { Ok(()) };
+                let flushed = if self.unflushed {
+                    ready!(Pin::new(&mut *stream).poll_flush(cx))
+                } else {
+                    Ok(())
+                };
                 (self.unflushed, self.is_broken) = (false, flushed.is_err());
-                return if self.body.is_some() { Poll::Pending } else { Poll::Ready(Ok(())) };
+                return if self.body.is_some() {
+                    Poll::Pending
+                } else {
+                    Poll::Ready(Ok(()))
+                };
             }
             match ready!(self.write(cx, stream)) {
                 Ok(count) => self.wrote(count),
@@ -147,11 +176,18 @@ impl RequestWriter {
 
     /// Takes the next body part from the client, if one has arrived.
     fn take_of_body(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
-        let Some(body) = &mut self.body else { return Ok(()) };
+        let Some(body) = &mut self.body else {
+            return Ok(());
+        };
         let (data, is_last) = loop {
-            let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else { return Ok(()) };
+            let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
+                return Ok(());
+            };
             // Trailers are dropped, because no `Trailer` header announced them.
-            let data = frame.transpose()?.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+            let data = frame
+                .transpose()?
+                .and_then(|frame| frame.into_data().ok())
+                .unwrap_or_default();
             if !data.is_empty() || body.is_end_stream() {
                 break (data, body.is_end_stream());
             }
@@ -190,7 +226,11 @@ impl RequestWriter {
         } else {
             ready!(Pin::new(stream).poll_write_vectored(cx, &parts.map(IoSlice::new)))?
         };
-        Poll::Ready(if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(count) })
+        Poll::Ready(if count == 0 {
+            Err(io::ErrorKind::WriteZero.into())
+        } else {
+            Ok(count)
+        })
     }
 
     fn wrote(&mut self, count: usize) {

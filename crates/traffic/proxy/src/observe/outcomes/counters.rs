@@ -47,12 +47,16 @@ impl OutcomeCounters {
     }
 
     pub(crate) fn record(&self, key: OutcomeKey, outcome: Outcome) {
-        if let Some(failure) = Outcome::FAILURES.iter().position(|failure| *failure == outcome) {
+        if let Some(failure) = Outcome::FAILURES
+            .iter()
+            .position(|failure| *failure == outcome)
+        {
             self.failures[failure].increment(1);
         }
         let (mut slots, first) = (self.slots.borrow_mut(), first_slot(key));
         for index in first..first + SEARCH_LENGTH {
-            let (known, counts) = slots[index % SLOTS].get_or_insert_with(|| (key, OutcomeCounts::default()));
+            let (known, counts) =
+                slots[index % SLOTS].get_or_insert_with(|| (key, OutcomeCounts::default()));
             if *known == key {
                 counts[outcome] += 1;
                 return;
@@ -62,7 +66,10 @@ impl OutcomeCounters {
 
     pub(crate) fn open_tunnel(&self, client: IpAddr) -> TunnelClient {
         *self.tunnels.borrow_mut().entry(client).or_default() += 1;
-        TunnelClient { tunnels: Rc::clone(&self.tunnels), client }
+        TunnelClient {
+            tunnels: Rc::clone(&self.tunnels),
+            client,
+        }
     }
 
     /// Passes the sample on, and begins the next one. Call it once a second.
@@ -75,9 +82,17 @@ impl OutcomeCounters {
         served[Outcome::Served] = 1;
         let (tunnels, mut slots) = (self.tunnels.borrow(), self.slots.borrow_mut());
         let clients = tunnels.keys().take(TUNNEL_CLIENTS_MAX);
-        let open =
-            clients.map(|client| (OutcomeKey { scope: OutcomeScope::Tunnels, client: *client }, served));
-        open.chain(slots.iter_mut().filter_map(Option::take)).collect()
+        let open = clients.map(|client| {
+            (
+                OutcomeKey {
+                    scope: OutcomeScope::Tunnels,
+                    client: *client,
+                },
+                served,
+            )
+        });
+        open.chain(slots.iter_mut().filter_map(Option::take))
+            .collect()
     }
 }
 
@@ -110,8 +125,14 @@ mod tests {
     use std::net::Ipv4Addr;
 
     fn key(route: u64, client: u32) -> OutcomeKey {
-        let scope = OutcomeScope::Requests { route, upstream: Some(7) };
-        OutcomeKey { scope, client: Ipv4Addr::from_bits(client).into() }
+        let scope = OutcomeScope::Requests {
+            route,
+            upstream: Some(7),
+        };
+        OutcomeKey {
+            scope,
+            client: Ipv4Addr::from_bits(client).into(),
+        }
     }
 
     #[test]
@@ -123,7 +144,10 @@ mod tests {
         }
         let sample = counters.take_sample();
         assert!((32..=36).contains(&sample.len()), "{}", sample.len());
-        let (_, quiet) = sample.iter().find(|(known, _)| *known == key(2, 5)).unwrap();
+        let (_, quiet) = sample
+            .iter()
+            .find(|(known, _)| *known == key(2, 5))
+            .unwrap();
         assert_eq!((quiet[Outcome::Served], quiet[Outcome::Late]), (1, 2));
         assert_eq!(counters.take_sample(), []);
     }

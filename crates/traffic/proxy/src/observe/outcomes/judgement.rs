@@ -58,7 +58,9 @@ impl OutcomeJudge {
     pub(super) fn retain(&mut self, exists: impl Fn(OutcomeScope) -> bool) {
         self.prompt_responses.retain(|scope, _| exists(*scope));
         self.failing.retain(|fault| exists(fault.scope));
-        self.seconds.iter_mut().for_each(|sample| sample.retain(|(key, _)| exists(key.scope)));
+        self.seconds
+            .iter_mut()
+            .for_each(|sample| sample.retain(|(key, _)| exists(key.scope)));
     }
 
     /// Adds the next second, and returns the oldest fault that lasts.
@@ -83,8 +85,13 @@ impl OutcomeJudge {
             let is_new = || self.failing.iter().all(|fault| fault.scope != *scope);
             if is_failing(*scope, clients, &served) && !has_recovered(clients) && is_new() {
                 let counts = total(clients);
-                let cause = Outcome::FAILURES.into_iter().max_by_key(|outcome| counts[*outcome]);
-                self.failing.extend(cause.map(|cause| FailingScope { scope: *scope, cause }));
+                let cause = Outcome::FAILURES
+                    .into_iter()
+                    .max_by_key(|outcome| counts[*outcome]);
+                self.failing.extend(cause.map(|cause| FailingScope {
+                    scope: *scope,
+                    cause,
+                }));
             }
         }
         self.failing.first().copied()
@@ -99,8 +106,11 @@ impl OutcomeJudge {
             if *balance < PROMPT_RESPONSES_MIN {
                 // The response to an unanswered request may still come, and is then no prompt one.
                 let unanswered = i64::from(counts[Outcome::Unanswered]);
-                *balance = if unanswered > 0 { (*balance).min(0) - unanswered } else { *balance }
-                    + i64::from(counts[Outcome::Served]);
+                *balance = if unanswered > 0 {
+                    (*balance).min(0) - unanswered
+                } else {
+                    *balance
+                } + i64::from(counts[Outcome::Served]);
             }
         }
         let mut scopes = totals(&self.seconds);
@@ -118,7 +128,11 @@ impl OutcomeJudge {
                 if !silent.contains(&key.scope) {
                     counts[Outcome::Unanswered] = 0;
                 }
-                let history = scopes.entry(key.scope).or_default().entry(identity(key.client)).or_default();
+                let history = scopes
+                    .entry(key.scope)
+                    .or_default()
+                    .entry(identity(key.client))
+                    .or_default();
                 history.window += counts;
                 if age < RECENT {
                     history.recent += counts;
@@ -130,7 +144,9 @@ impl OutcomeJudge {
     }
 }
 
-fn totals<'a>(seconds: impl IntoIterator<Item = &'a OutcomeSample>) -> BTreeMap<OutcomeScope, OutcomeCounts> {
+fn totals<'a>(
+    seconds: impl IntoIterator<Item = &'a OutcomeSample>,
+) -> BTreeMap<OutcomeScope, OutcomeCounts> {
     let mut scopes = BTreeMap::<_, OutcomeCounts>::new();
     for (key, counts) in seconds.into_iter().flatten() {
         *scopes.entry(key.scope).or_default() += *counts;
@@ -166,21 +182,36 @@ fn is_served(counts: OutcomeCounts, share: usize) -> bool {
 
 /// Returns the clients that this node serves on any route or tunnel.
 fn served_clients(scopes: &BTreeMap<OutcomeScope, Clients>) -> BTreeSet<IpAddr> {
-    let clients =
-        scopes.iter().filter(|(scope, _)| **scope != OutcomeScope::Handshakes).flat_map(|(_, all)| all);
-    clients.filter(|(_, history)| is_served(history.window, FAULT_SHARE)).map(|(client, _)| *client).collect()
+    let clients = scopes
+        .iter()
+        .filter(|(scope, _)| **scope != OutcomeScope::Handshakes)
+        .flat_map(|(_, all)| all);
+    clients
+        .filter(|(_, history)| is_served(history.window, FAULT_SHARE))
+        .map(|(client, _)| *client)
+        .collect()
 }
 
 /// Whether a high share of a scope's clients has been failing for a while.
 fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>) -> bool {
-    let mut failing: Vec<_> =
-        clients.iter().filter(|(_, history)| fails(history.window, FAULT_SHARE)).collect();
+    let mut failing: Vec<_> = clients
+        .iter()
+        .filter(|(_, history)| fails(history.window, FAULT_SHARE))
+        .collect();
     failing.sort_by_key(|(_, history)| history.failed_seconds.count_ones());
-    let Some((worst, _)) = failing.last().copied() else { return false };
-    let mut others = clients.values().filter(|history| is_served(history.window, FAULT_SHARE)).count();
+    let Some((worst, _)) = failing.last().copied() else {
+        return false;
+    };
+    let mut others = clients
+        .values()
+        .filter(|history| is_served(history.window, FAULT_SHARE))
+        .count();
     if scope == OutcomeScope::Handshakes {
         // A client on an older connection has completed its handshake too.
-        others += served.iter().filter(|client| !clients.contains_key(client)).count();
+        others += served
+            .iter()
+            .filter(|client| !clients.contains_key(client))
+            .count();
     }
     if failing.len() * FAULT_SHARE < failing.len() + others {
         return false;
@@ -189,14 +220,20 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
     if others > 0 || served.iter().any(|client| client != worst) {
         failing.pop();
     }
-    let seconds = failing.iter().fold(0, |seconds, (_, history)| seconds | history.failed_seconds);
-    seconds.count_ones() >= FAILED_SECONDS_MIN && seconds.ilog2() - seconds.trailing_zeros() >= SPAN_MIN
+    let seconds = failing
+        .iter()
+        .fold(0, |seconds, (_, history)| seconds | history.failed_seconds);
+    seconds.count_ones() >= FAILED_SECONDS_MIN
+        && seconds.ilog2() - seconds.trailing_zeros() >= SPAN_MIN
 }
 
 /// Whether a scope serves clients again, apart from one client or a small share.
 fn has_recovered(clients: &Clients) -> bool {
     let count = |test: fn(OutcomeCounts, usize) -> bool| {
-        clients.values().filter(|history| test(history.recent, RECOVERY_SHARE)).count()
+        clients
+            .values()
+            .filter(|history| test(history.recent, RECOVERY_SHARE))
+            .count()
     };
     let (served, failing) = (count(is_served), count(fails));
     served > 0 && (failing <= 1 || failing * RECOVERY_SHARE < failing + served)

@@ -52,26 +52,37 @@ impl OutcomeMonitor {
         let tcp_route = |id| table.tcp_routes.iter().find(|route| route.id == id);
         let mut judge = self.judge.lock();
         judge.retain(|scope| match scope {
-            OutcomeScope::Requests { route, upstream: Some(id) } if let Some(route) = tcp_route(route) => {
+            OutcomeScope::Requests {
+                route,
+                upstream: Some(id),
+            } if let Some(route) = tcp_route(route) => {
                 table.selected(&route.selection, id).is_some()
             }
-            OutcomeScope::Requests { route, upstream } => routes
-                .get(&route)
-                .is_some_and(|route| upstream.is_none_or(|id| table.of_route_by_id(route, id).is_some())),
+            OutcomeScope::Requests { route, upstream } => routes.get(&route).is_some_and(|route| {
+                upstream.is_none_or(|id| table.of_route_by_id(route, id).is_some())
+            }),
             OutcomeScope::Handshakes | OutcomeScope::Tunnels => true,
         });
         describe(judge.advance(sample)?, table, &routes)
     }
 }
 
-fn describe(fault: FailingScope, table: &RoutingTable, routes: &BTreeMap<u64, &Route>) -> Option<String> {
+fn describe(
+    fault: FailingScope,
+    table: &RoutingTable,
+    routes: &BTreeMap<u64, &Route>,
+) -> Option<String> {
     let OutcomeScope::Requests { route, upstream } = fault.scope else {
         return Some(
-            "TLS handshakes with clients stall; check the public link for packet loss and its MTU".to_owned(),
+            "TLS handshakes with clients stall; check the public link for packet loss and its MTU"
+                .to_owned(),
         );
     };
     if let Some(route) = table.tcp_routes.iter().find(|known| known.id == route) {
-        let (name, upstream) = (&route.spec.name, &table.selected(&route.selection, upstream?)?.name);
+        let (name, upstream) = (
+            &route.spec.name,
+            &table.selected(&route.selection, upstream?)?.name,
+        );
         return Some(format!(
             "connections of route {name} do not reach upstream {upstream}; check its `address` and its firewall"
         ));
@@ -79,9 +90,14 @@ fn describe(fault: FailingScope, table: &RoutingTable, routes: &BTreeMap<u64, &R
     let route = routes.get(&route)?;
     let name = &route.name;
     let Some(upstream) = upstream else {
-        let remedy =
-            if route.files.is_some() { "check the disk of its files" } else { "run `twinsite status`" };
-        return Some(format!("requests of route {name} fail on this node, before any upstream; {remedy}"));
+        let remedy = if route.files.is_some() {
+            "check the disk of its files"
+        } else {
+            "run `twinsite status`"
+        };
+        return Some(format!(
+            "requests of route {name} fail on this node, before any upstream; {remedy}"
+        ));
     };
     let upstream = &table.of_route_by_id(route, upstream)?.name;
     let symptom = match fault.cause {
@@ -91,7 +107,11 @@ fn describe(fault: FailingScope, table: &RoutingTable, routes: &BTreeMap<u64, &R
         Outcome::Served | Outcome::Unanswered => "get no response from",
     };
     let is_slow = matches!(fault.cause, Outcome::Late | Outcome::Unanswered);
-    let other = if is_slow { "; if the route is meant to be slow, raise its response_timeout" } else { "" };
+    let other = if is_slow {
+        "; if the route is meant to be slow, raise its response_timeout"
+    } else {
+        ""
+    };
     Some(format!(
         "requests of route {name} {symptom} upstream {upstream}; read its log, then repair or drain it{other}"
     ))

@@ -36,7 +36,10 @@ impl FileBody {
     }
 
     /// Yields exactly the announced length, or fails, even if the file changes meanwhile.
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if self.left == 0 {
             return Poll::Ready(None);
         }
@@ -44,14 +47,18 @@ impl FileBody {
         match &mut self.source {
             FileSource::Selected(body) => {
                 let frame = ready!(Pin::new(body).poll_frame(cx)).transpose()?;
-                data = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+                data = frame
+                    .and_then(|frame| frame.into_data().ok())
+                    .unwrap_or_default();
             }
             FileSource::Whole(file) => {
                 ready!(read_some(cx, file, &mut data, None, None))?;
             }
         }
         if data.is_empty() {
-            return Poll::Ready(Some(Err(io::Error::other("the file shrank while it was being sent"))));
+            return Poll::Ready(Some(Err(io::Error::other(
+                "the file shrank while it was being sent",
+            ))));
         }
         data.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
         self.left -= data.len() as u64;

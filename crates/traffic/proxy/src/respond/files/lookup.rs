@@ -26,20 +26,31 @@ pub(super) struct Entry {
 impl Entry {
     /// Denies the node's own files: those at or below a private path, and copies such as `access.log.1`.
     pub(super) fn unless_private(self, private: &[PathBuf]) -> io::Result<Self> {
-        let covers =
-            |own: &PathBuf| match self.path.as_os_str().as_bytes().strip_prefix(own.as_os_str().as_bytes()) {
-                Some([] | [b'/', ..]) => true,
-                Some([b'.' | b'-' | b'~', rest @ ..]) => !self.is_directory && !rest.contains(&b'/'),
-                _ => false,
-            };
-        if private.iter().any(covers) { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(self) }
+        let covers = |own: &PathBuf| match self
+            .path
+            .as_os_str()
+            .as_bytes()
+            .strip_prefix(own.as_os_str().as_bytes())
+        {
+            Some([] | [b'/', ..]) => true,
+            Some([b'.' | b'-' | b'~', rest @ ..]) => !self.is_directory && !rest.contains(&b'/'),
+            _ => false,
+        };
+        if private.iter().any(covers) {
+            Err(io::ErrorKind::PermissionDenied.into())
+        } else {
+            Ok(self)
+        }
     }
 }
 
 /// Resolves the symbolic links in paths, whose last part need not exist yet.
 pub(crate) fn real_paths(paths: &[PathBuf]) -> Vec<PathBuf> {
     let future = |path: &Path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
-    paths.iter().filter_map(|path| path.canonicalize().ok().or_else(|| future(path))).collect()
+    paths
+        .iter()
+        .filter_map(|path| path.canonicalize().ok().or_else(|| future(path)))
+        .collect()
 }
 
 /// Finds a decoded path below a root that has no symbolic link. It blocks.
@@ -47,7 +58,9 @@ pub(crate) fn real_paths(paths: &[PathBuf]) -> Vec<PathBuf> {
 /// A link that leads out of the root counts as absent. So does a device or a pipe, which could block indefinitely.
 /// A file that not all users may reach from the root and read is denied. Otherwise a route could publish the node's keys and credentials.
 pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
-    let path = real_root.join(path.trim_start_matches('/')).canonicalize()?;
+    let path = real_root
+        .join(path.trim_start_matches('/'))
+        .canonicalize()?;
     let metadata = path.metadata()?;
     let kind = metadata.file_type();
     if !path.starts_with(real_root) || !(kind.is_file() || kind.is_dir()) {
@@ -56,15 +69,22 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     if kind.is_file() && metadata.mode() & READ_BY_ALL == 0 {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
-    for directory in
-        path.ancestors().skip(usize::from(kind.is_file())).take_while(|it| it.starts_with(real_root))
+    for directory in path
+        .ancestors()
+        .skip(usize::from(kind.is_file()))
+        .take_while(|it| it.starts_with(real_root))
     {
         if directory.metadata()?.mode() & ENTERED_BY_ALL == 0 {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
     }
     let has_http_date = (0..253_402_300_800).contains(&metadata.mtime());
-    Ok(Entry { path, is_directory: kind.is_dir(), length: metadata.len(), has_http_date })
+    Ok(Entry {
+        path,
+        is_directory: kind.is_dir(),
+        length: metadata.len(),
+        has_http_date,
+    })
 }
 
 /// Returns `None` for an absent path. A condition publishes no content, so the permissions of the file do not matter.

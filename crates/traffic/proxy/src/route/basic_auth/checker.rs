@@ -76,7 +76,11 @@ struct Waiter<'a> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut queue = self.queue.lock();
-        if queue.waiting.get(&self.key).is_some_and(|check| check.result.receiver_count() == 1) {
+        if queue
+            .waiting
+            .get(&self.key)
+            .is_some_and(|check| check.result.receiver_count() == 1)
+        {
             queue.waiting.remove(&self.key);
         }
     }
@@ -91,7 +95,10 @@ impl Default for PasswordChecker {
         for result in ["right", "wrong", "timeout"] {
             checks(result).increment(0);
         }
-        Self { accepted: RwLock::default(), queue: Mutex::default() }
+        Self {
+            accepted: RwLock::default(),
+            queue: Mutex::default(),
+        }
     }
 }
 
@@ -111,17 +118,36 @@ impl PasswordChecker {
             }
             queue.arrivals += 1;
             let (login, arrival) = (Arc::new(login), queue.arrivals);
-            let new = || Check { login, client, arrival, result: watch::Sender::new(None) };
-            let result = queue.waiting.entry(key).or_insert_with(new).result.subscribe();
+            let new = || Check {
+                login,
+                client,
+                arrival,
+                result: watch::Sender::new(None),
+            };
+            let result = queue
+                .waiting
+                .entry(key)
+                .or_insert_with(new)
+                .result
+                .subscribe();
             if !std::mem::replace(&mut queue.is_running, true) {
                 let this = Arc::clone(self);
-                drop(tokio::task::spawn_blocking(move || while this.run_next().is_some() {}));
+                drop(tokio::task::spawn_blocking(move || {
+                    while this.run_next().is_some() {}
+                }));
             }
             result
         };
-        let mut waiter = Waiter { queue: &self.queue, key, result };
+        let mut waiter = Waiter {
+            queue: &self.queue,
+            key,
+            result,
+        };
         let result = tokio::time::timeout(WAIT_MAX, waiter.result.wait_for(Option::is_some)).await;
-        *result.inspect_err(|_| checks("timeout").increment(1)).ok()?.ok()?
+        *result
+            .inspect_err(|_| checks("timeout").increment(1))
+            .ok()?
+            .ok()?
     }
 
     /// Runs the most urgent check. It blocks. Returns `None` if no check waits.
@@ -138,7 +164,9 @@ impl PasswordChecker {
         } else {
             queue.rejected.insert(key);
             let count = queue.failures.get(&client).map_or(0, |(count, _)| *count);
-            queue.failures.insert(client, (count.saturating_add(1), Instant::now()));
+            queue
+                .failures
+                .insert(client, (count.saturating_add(1), Instant::now()));
         }
         if let Some(check) = queue.waiting.remove(&key) {
             check.result.send_replace(Some(is_right));
@@ -149,17 +177,29 @@ impl PasswordChecker {
     /// Returns one line that names the guessers, while there are any.
     pub(crate) fn describe_guessing(&self) -> Option<String> {
         let queue = self.queue.lock();
-        let recent = queue.failures.iter().filter(|(_, (_, at))| at.elapsed() < ALARM_HOLD);
-        let mut recent: Vec<_> =
-            recent.map(|(client, (count, _))| (*count >= GUESSES_MIN, *client)).collect();
+        let recent = queue
+            .failures
+            .iter()
+            .filter(|(_, (_, at))| at.elapsed() < ALARM_HOLD);
+        let mut recent: Vec<_> = recent
+            .map(|(client, (count, _))| (*count >= GUESSES_MIN, *client))
+            .collect();
         if recent.iter().any(|(is_guesser, _)| *is_guesser) {
             recent.retain(|(is_guesser, _)| *is_guesser);
         } else if recent.len() < GUESSES_MIN as usize {
             return None;
         }
         recent.sort_unstable();
-        let named: Vec<_> = recent.iter().take(NAMED_MAX).map(|(_, client)| client.to_string()).collect();
-        let more = if recent.len() > NAMED_MAX { " and more" } else { "" };
+        let named: Vec<_> = recent
+            .iter()
+            .take(NAMED_MAX)
+            .map(|(_, client)| client.to_string())
+            .collect();
+        let more = if recent.len() > NAMED_MAX {
+            " and more"
+        } else {
+            ""
+        };
         Some(format!(
             "many wrong passwords come from {}{more}; they wait behind other clients; block them",
             named.join(", ")
@@ -170,9 +210,16 @@ impl PasswordChecker {
 impl Queue {
     /// Returns the oldest check of the clients with the fewest failures. If there is none, the run ends.
     fn next(&mut self) -> Option<(Key, ClientKey, Arc<Login>)> {
-        self.failures.retain(|_, (_, at)| at.elapsed() < FAILURES_LAST);
-        let rank =
-            |check: &Check| (self.failures.get(&check.client).map_or(0, |(count, _)| *count), check.arrival);
+        self.failures
+            .retain(|_, (_, at)| at.elapsed() < FAILURES_LAST);
+        let rank = |check: &Check| {
+            (
+                self.failures
+                    .get(&check.client)
+                    .map_or(0, |(count, _)| *count),
+                check.arrival,
+            )
+        };
         let next = self.waiting.iter().min_by_key(|(_, check)| rank(check));
         let next = next.map(|(key, check)| (*key, check.client, Arc::clone(&check.login)));
         self.is_running = next.is_some();
@@ -189,7 +236,12 @@ mod tests {
     const HASH: &str = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
     fn login(password: &str) -> Login {
-        Login { hash: HASH.into(), user: b"anna".to_vec(), is_known_user: true, password: password.into() }
+        Login {
+            hash: HASH.into(),
+            user: b"anna".to_vec(),
+            is_known_user: true,
+            password: password.into(),
+        }
     }
 
     fn client(host: u8) -> ClientKey {
@@ -202,22 +254,36 @@ mod tests {
         for guess in 0..GUESSES_MIN {
             assert_eq!(checker.describe_guessing(), None);
             for _ in 0..2 {
-                assert_eq!(checker.check(client(1), login(&guess.to_string())).await, Some(false));
+                assert_eq!(
+                    checker.check(client(1), login(&guess.to_string())).await,
+                    Some(false)
+                );
             }
         }
-        assert!(checker.describe_guessing().unwrap().contains("from 10.0.0.1;"));
+        assert!(
+            checker
+                .describe_guessing()
+                .unwrap()
+                .contains("from 10.0.0.1;")
+        );
         // The test takes the place of the thread that runs the checks.
         checker.queue.lock().is_running = true;
         let mut waiting = [(1, "a"), (1, "b"), (2, "U*U"), (3, "U*U")]
             .map(|(host, password)| Box::pin(checker.check(client(host), login(password))));
-        let mut finished =
-            || waiting.each_mut().map(|check| futures_util::FutureExt::now_or_never(check).flatten());
+        let mut finished = || {
+            waiting
+                .each_mut()
+                .map(|check| futures_util::FutureExt::now_or_never(check).flatten())
+        };
         assert_eq!(finished(), [None; 4]);
         checker.run_next();
         assert_eq!(finished(), [None, None, Some(true), Some(true)]);
         assert!(
             checker.is_accepted(&login("U*U"))
-                && !checker.is_accepted(&Login { is_known_user: false, ..login("U*U") })
+                && !checker.is_accepted(&Login {
+                    is_known_user: false,
+                    ..login("U*U")
+                })
         );
         drop(waiting);
         assert!(checker.queue.lock().waiting.is_empty());
@@ -225,6 +291,12 @@ mod tests {
 
     #[test]
     fn the_spare_bits_of_a_salt_do_not_count() {
-        assert!(Login { hash: without_spare_bits(&HASH.replace("C.E", "CCE")), ..login("U*U") }.verify());
+        assert!(
+            Login {
+                hash: without_spare_bits(&HASH.replace("C.E", "CCE")),
+                ..login("U*U")
+            }
+            .verify()
+        );
     }
 }

@@ -11,13 +11,17 @@ impl RoutingTable {
     #[cold]
     pub(crate) fn passes_dots(&self, place: usize, facts: &MatchInput<'_>) -> bool {
         let (own, leads_up) = (&self.routes[place], has_segment(facts.uri.path(), &[".."]));
-        let mut of_host =
-            self.routes.iter().enumerate().filter(|(_, route)| route.has_host(facts.host.name()));
+        let mut of_host = self
+            .routes
+            .iter()
+            .enumerate()
+            .filter(|(_, route)| route.has_host(facts.host.name()));
         own.files.is_none()
             && own.own_answer.is_none()
             && own.rewrites.is_empty()
-            && !of_host
-                .any(|(index, route)| route.reads_path && (route.is_closed || (leads_up && index <= place)))
+            && !of_host.any(|(index, route)| {
+                route.reads_path && (route.is_closed || (leads_up && index <= place))
+            })
     }
 
     /// Returns an earlier closed route that matches another reading of the request's path.
@@ -33,7 +37,8 @@ impl RoutingTable {
         let captures = facts.memo.captures.take();
         let closed = targets.iter().find_map(|target| {
             let facts = facts.with_uri(target);
-            let takes = |route: &Route| route.is_for(facts.host.name(), target.path(), &facts, &facts);
+            let takes =
+                |route: &Route| route.is_for(facts.host.name(), target.path(), &facts, &facts);
             earlier
                 .iter()
                 .position(|route| route.is_closed && takes(route))
@@ -56,7 +61,10 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
     {
         return None;
     }
-    let aliases = Aliases::of(facts.normal_path(), own.files.as_ref().map(|files| &files.spec));
+    let aliases = Aliases::of(
+        facts.normal_path(),
+        own.files.as_ref().map(|files| &files.spec),
+    );
     let target = |stem: &str, ending: &str| {
         let target = with_path(facts.uri, encode_path(&[stem, ending].concat()));
         if target.is_none() {
@@ -70,8 +78,10 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
     let takes_path = |route: &Route, stem: &str, ending: &str| {
         target(stem, ending).is_some_and(|uri| takes(route, &facts.with_uri(&uri)))
     };
-    let mut names =
-        aliases.stems.iter().flat_map(|stem| aliases.endings.iter().map(move |ending| (*stem, &**ending)));
+    let mut names = aliases
+        .stems
+        .iter()
+        .flat_map(|stem| aliases.endings.iter().map(move |ending| (*stem, &**ending)));
     names.find_map(|(stem, ending)| {
         let is_own = facts.normal_path().strip_prefix(stem) == Some(ending);
         if is_own || !(stem.starts_with('/') || ending.starts_with('/')) {
@@ -79,14 +89,23 @@ fn closed_alias(earlier: &[Route], own: &Route, facts: &MatchInput<'_>) -> Optio
         }
         // `*/` and `*.html` close an ending after any name. With that ending added, they would close every path.
         let closes_ending = |route: &Route| {
-            let other = if stem.is_empty() { "/-".to_owned() } else { format!("{stem}-") };
-            !ending.is_empty() && takes_path(route, &other, ending) && !takes_path(route, stem, "/-")
+            let other = if stem.is_empty() {
+                "/-".to_owned()
+            } else {
+                format!("{stem}-")
+            };
+            !ending.is_empty()
+                && takes_path(route, &other, ending)
+                && !takes_path(route, stem, "/-")
         };
         let uri = target(stem, ending)?;
         let alias = facts.with_uri(&uri);
         // The last test leaves the groups of `path_regex` for the route.
         earlier.iter().position(|route| {
-            route.closes_paths && takes(route, &alias) && !closes_ending(route) && takes(route, &alias)
+            route.closes_paths
+                && takes(route, &alias)
+                && !closes_ending(route)
+                && takes(route, &alias)
         })
     })
 }

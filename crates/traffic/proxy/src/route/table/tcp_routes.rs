@@ -28,8 +28,15 @@ impl TcpRoute {
         Self {
             spec: Arc::new(spec.clone()),
             id: rendezvous::score(spec.name.as_str(), &[]),
-            server_names: spec.server_names.iter().map(|name| HostPattern::new(name)).collect(),
-            selection: Selection { is_primary_only: spec.primary_only, ..selection },
+            server_names: spec
+                .server_names
+                .iter()
+                .map(|name| HostPattern::new(name))
+                .collect(),
+            selection: Selection {
+                is_primary_only: spec.primary_only,
+                ..selection
+            },
             tally,
             failure_log: LogThrottle::new(),
         }
@@ -37,12 +44,20 @@ impl TcpRoute {
 
     fn takes(&self, hello: &Hello) -> bool {
         let offers = |protocol: &[u8]| hello.protocols.iter().any(|offered| offered == protocol);
-        let has_name = |name: &String| self.server_names.iter().any(|pattern| pattern.matches(name));
+        let has_name = |name: &String| {
+            self.server_names
+                .iter()
+                .any(|pattern| pattern.matches(name))
+        };
         // An authority validates the names for which the nodes themselves need a certificate.
         let is_validation = self.spec.tls == Some(TlsMode::Terminate) && offers(ACME_TLS);
         (self.server_names.is_empty() || hello.server_name.as_ref().is_some_and(has_name))
             && (self.spec.alpn.is_empty()
-                || self.spec.alpn.iter().any(|protocol| offers(protocol.as_bytes())))
+                || self
+                    .spec
+                    .alpn
+                    .iter()
+                    .any(|protocol| offers(protocol.as_bytes())))
             && !is_validation
     }
 }
@@ -50,7 +65,10 @@ impl TcpRoute {
 impl RoutingTable {
     /// Returns what a port with or without TLS serves.
     pub(crate) fn port_role(&self, scheme: Scheme, port: u16) -> PortRole {
-        match (scheme, self.tcp_routes.iter().any(|route| route.spec.port == port)) {
+        match (
+            scheme,
+            self.tcp_routes.iter().any(|route| route.spec.port == port),
+        ) {
             (Scheme::Http, false) => PortRole::Http,
             (Scheme::Https, false) => PortRole::Https,
             (Scheme::Http, true) => PortRole::Tcp,
@@ -60,6 +78,8 @@ impl RoutingTable {
 
     /// Returns the first route that takes a connection.
     pub(crate) fn tcp_route(&self, port: u16, hello: &Hello) -> Option<&TcpRoute> {
-        self.tcp_routes.iter().find(|route| route.spec.port == port && route.takes(hello))
+        self.tcp_routes
+            .iter()
+            .find(|route| route.spec.port == port && route.takes(hello))
     }
 }

@@ -19,23 +19,37 @@ pub(super) struct UpstreamSet {
 impl UpstreamSet {
     pub(super) fn new(members: &[usize], upstreams: &[Upstream], verdicts: &[Verdict]) -> Self {
         let positions = Arc::new(members.iter().copied().zip(0..).collect());
-        let is_uneven = members.windows(2).any(|pair| upstreams[pair[0]].weight != upstreams[pair[1]].weight);
-        let mut set = Self { positions, tiers: BTreeMap::new(), is_uneven };
+        let is_uneven = members
+            .windows(2)
+            .any(|pair| upstreams[pair[0]].weight != upstreams[pair[1]].weight);
+        let mut set = Self {
+            positions,
+            tiers: BTreeMap::new(),
+            is_uneven,
+        };
         for member in members {
-            set.tier_mut(verdicts[*member], &upstreams[*member].site).push(*member);
+            set.tier_mut(verdicts[*member], &upstreams[*member].site)
+                .push(*member);
         }
         set
     }
 
     fn tier_mut(&mut self, verdict: Verdict, site: &SiteName) -> &mut Vec<usize> {
-        Arc::make_mut(self.tiers.entry(verdict).or_default().entry(site.clone()).or_default())
+        Arc::make_mut(
+            self.tiers
+                .entry(verdict)
+                .or_default()
+                .entry(site.clone())
+                .or_default(),
+        )
     }
 
     /// Moves a member to the tier of its new verdict.
     pub(super) fn change_verdict(&mut self, upstream: &Upstream, from: Verdict, to: Verdict) {
         let positions = Arc::clone(&self.positions);
-        let find =
-            |tier: &[usize]| tier.partition_point(|member| positions[member] < positions[&upstream.index]);
+        let find = |tier: &[usize]| {
+            tier.partition_point(|member| positions[member] < positions[&upstream.index])
+        };
         let former = self.tier_mut(from, &upstream.site);
         former.remove(find(former));
         let new = self.tier_mut(to, &upstream.site);
@@ -55,12 +69,17 @@ impl UpstreamSet {
     }
 
     /// Returns the members with a verdict, by site.
-    pub(super) fn with_verdict(&self, verdict: Verdict) -> Option<&BTreeMap<SiteName, Arc<Vec<usize>>>> {
+    pub(super) fn with_verdict(
+        &self,
+        verdict: Verdict,
+    ) -> Option<&BTreeMap<SiteName, Arc<Vec<usize>>>> {
         self.tiers.get(&verdict)
     }
 
     /// Whether every member is unhealthy.
     pub(super) fn is_all_bad(&self) -> bool {
-        self.tiers.keys().all(|verdict| *verdict == Verdict::Unhealthy)
+        self.tiers
+            .keys()
+            .all(|verdict| *verdict == Verdict::Unhealthy)
     }
 }

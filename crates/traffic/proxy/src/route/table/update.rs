@@ -36,28 +36,48 @@ impl RoutingTable {
     /// Returns the table for a later state. Upstreams keep their counters by name.
     pub(crate) fn updated(&self, state: &State, stats: &TableStats) -> TableUpdate {
         let before = &*self.state;
-        let is_new =
-            |spec: &&Arc<ClusterSpec>| before.spec.as_ref().is_none_or(|known| !Arc::ptr_eq(known, spec));
+        let is_new = |spec: &&Arc<ClusterSpec>| {
+            before
+                .spec
+                .as_ref()
+                .is_none_or(|known| !Arc::ptr_eq(known, spec))
+        };
         let new_spec = state.spec.as_ref().filter(is_new);
         let (mut table, affected) = match new_spec {
-            Some(spec) => (self.rebuilt(state, spec, stats), (0..spec.upstreams.len()).collect()),
+            Some(spec) => (
+                self.rebuilt(state, spec, stats),
+                (0..spec.upstreams.len()).collect(),
+            ),
             None => self.with_verdicts(state),
         };
         let is_rebuilt = new_spec.is_some();
         if is_rebuilt || !before.floating_ips.ptr_eq(&state.floating_ips) {
             let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
             table.default_order = state.site_preference(ips.clone().next());
-            table.site_orders =
-                Arc::new(ips.map(|ip| (ip.name.clone(), state.site_preference(Some(ip)))).collect());
+            table.site_orders = Arc::new(
+                ips.map(|ip| (ip.name.clone(), state.site_preference(Some(ip))))
+                    .collect(),
+            );
         }
-        let affects_tls = is_rebuilt || before.acme != state.acme || before.ticket_keys != state.ticket_keys;
+        let affects_tls =
+            is_rebuilt || before.acme != state.acme || before.ticket_keys != state.ticket_keys;
         if affects_tls {
             table.certificates = Arc::new(CertificateSources::of(state));
             table.challenges = Arc::new(Challenges::of(state));
-            table.ticket_secrets = state.ticket_keys.iter().rev().map(|key| key.secret.clone()).collect();
+            table.ticket_secrets = state
+                .ticket_keys
+                .iter()
+                .rev()
+                .map(|key| key.secret.clone())
+                .collect();
         }
         table.state = Arc::new(state.clone());
-        TableUpdate { table, affected, is_rebuilt, affects_tls }
+        TableUpdate {
+            table,
+            affected,
+            is_rebuilt,
+            affects_tls,
+        }
     }
 
     fn with_verdicts(&self, state: &State) -> (Self, BTreeSet<usize>) {
@@ -66,7 +86,10 @@ impl RoutingTable {
         let names = changed_keys(&before.verdicts, &state.verdicts)
             .chain(changed_keys(&before.drains, &state.drains));
         for upstream in names.filter_map(|name| self.upstream(name)) {
-            let (from, to) = (before.verdict(&upstream.name), state.verdict(&upstream.name));
+            let (from, to) = (
+                before.verdict(&upstream.name),
+                state.verdict(&upstream.name),
+            );
             if from == to || !affected.insert(upstream.index) {
                 continue;
             }
@@ -100,26 +123,42 @@ impl RoutingTable {
             weight: of.weight,
             idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
             slots: of.connections_max.map(|max| {
-                let known = self.upstream(&of.name).and_then(|known| known.slots.clone());
+                let known = self
+                    .upstream(&of.name)
+                    .and_then(|known| known.slots.clone());
                 known
                     .filter(|known| known.0 == max)
                     .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
             }),
             may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
             sets: Vec::new(),
-            load: self.upstream(&of.name).map(|known| Arc::clone(&known.load)).unwrap_or_default(),
+            load: self
+                .upstream(&of.name)
+                .map(|known| Arc::clone(&known.load))
+                .unwrap_or_default(),
             tally: stats.upstreams.of(of.name.as_str(), stats.cores),
         };
         let mut upstreams: Vec<_> = spec.upstreams.iter().enumerate().map(upstream).collect();
-        let index: BTreeMap<_, _> = upstreams.iter().map(|it| (it.name.clone(), it.index)).collect();
-        let verdicts: Vec<_> = upstreams.iter().map(|upstream| state.verdict(&upstream.name)).collect();
+        let index: BTreeMap<_, _> = upstreams
+            .iter()
+            .map(|it| (it.name.clone(), it.index))
+            .collect();
+        let verdicts: Vec<_> = upstreams
+            .iter()
+            .map(|upstream| state.verdict(&upstream.name))
+            .collect();
         let (mut sets, mut set_numbers) = (Vec::new(), BTreeMap::new());
         let mut selection = |names: &Vec<UpstreamName>, balance| {
             let set = *set_numbers.entry(names.clone()).or_insert_with(|| {
                 let members: Vec<usize> = if names.is_empty() {
-                    spec.http_upstreams().map(|upstream| index[&upstream.name]).collect()
+                    spec.http_upstreams()
+                        .map(|upstream| index[&upstream.name])
+                        .collect()
                 } else {
-                    names.iter().filter_map(|name| index.get(name).copied()).collect()
+                    names
+                        .iter()
+                        .filter_map(|name| index.get(name).copied())
+                        .collect()
                 };
                 for member in &members {
                     upstreams[*member].sets.push(sets.len());
@@ -127,25 +166,43 @@ impl RoutingTable {
                 sets.push(Arc::new(UpstreamSet::new(&members, &upstreams, &verdicts)));
                 sets.len() - 1
             });
-            Selection { set, balance, is_uneven: sets[set].is_uneven, is_primary_only: false }
+            Selection {
+                set,
+                balance,
+                is_uneven: sets[set].is_uneven,
+                is_primary_only: false,
+            }
         };
         let tally = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
-        let route = |of: &RouteSpec| Route::new(of, selection(&of.upstreams, of.balance), tally(&of.name));
+        let route =
+            |of: &RouteSpec| Route::new(of, selection(&of.upstreams, of.balance), tally(&of.name));
         let routes: Arc<[Route]> = spec.routes.iter().map(route).collect();
-        let tcp_route =
-            |of: &TcpRouteSpec| TcpRoute::new(of, selection(&of.upstreams, of.balance), tally(&of.name));
+        let tcp_route = |of: &TcpRouteSpec| {
+            TcpRoute::new(of, selection(&of.upstreams, of.balance), tally(&of.name))
+        };
         let tcp_routes = spec.tcp_routes.iter().map(tcp_route).collect();
-        let route_names =
-            spec.tcp_routes.iter().map(|route| &route.name).chain(routes.iter().map(|route| &route.name));
+        let route_names = spec
+            .tcp_routes
+            .iter()
+            .map(|route| &route.name)
+            .chain(routes.iter().map(|route| &route.name));
         let route_names: BTreeSet<_> = route_names.map(RouteName::as_str).collect();
         stats.routes.keep(|name| route_names.contains(name));
-        let upstream_names: BTreeSet<_> = upstreams.iter().map(|upstream| upstream.name.as_str()).collect();
+        let upstream_names: BTreeSet<_> = upstreams
+            .iter()
+            .map(|upstream| upstream.name.as_str())
+            .collect();
         stats.upstreams.keep(|name| upstream_names.contains(name));
         let silence_min = routes.iter().map(|route| route.body_idle_timeout).min();
         let unhealthy = (0..upstreams.len()).filter(|index| verdicts[*index] == Verdict::Unhealthy);
         Self {
             unhealthy: unhealthy.map(|index| (index, ())).collect(),
-            by_id: Arc::new(upstreams.iter().map(|upstream| (upstream.id, upstream.index)).collect()),
+            by_id: Arc::new(
+                upstreams
+                    .iter()
+                    .map(|upstream| (upstream.id, upstream.index))
+                    .collect(),
+            ),
             index: Arc::new(index),
             upstreams: upstreams.into(),
             routes,
@@ -155,7 +212,10 @@ impl RoutingTable {
             health: spec.health.clone(),
             silence_min: silence_min.unwrap_or(spec.proxy.keep_alive_timeout.0),
             tls_ports: Arc::new(
-                spec.floating_ips.iter().map(|ip| (ip.name.clone(), ip.tls_ports.clone())).collect(),
+                spec.floating_ips
+                    .iter()
+                    .map(|ip| (ip.name.clone(), ip.tls_ports.clone()))
+                    .collect(),
             ),
             ..Self::empty()
         }
@@ -175,37 +235,56 @@ mod tests {
 
     /// Returns a state with one route for each list of upstreams. An empty list means all.
     fn state(upstreams: usize, routes: &[&[usize]]) -> State {
-        let mut spec =
-            twinsite_model::spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml"))
-                .unwrap();
-        let upstream = |n| UpstreamSpec::new(name(n), spec.sites[n % 2].name.clone(), format!("m{n}:80"));
+        let mut spec = twinsite_model::spec::from_toml(include_str!(
+            "../../../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
+        let upstream =
+            |n| UpstreamSpec::new(name(n), spec.sites[n % 2].name.clone(), format!("m{n}:80"));
         spec.upstreams = (0..upstreams).map(upstream).collect();
         let route = |(number, members): (usize, &&[usize])| RouteSpec {
             upstreams: members.iter().copied().map(name).collect(),
             ..RouteSpec::new(format!("r{number}").parse().unwrap())
         };
         spec.routes = routes.iter().enumerate().map(route).collect();
-        State { spec: Some(Arc::new(spec)), ..State::default() }
+        State {
+            spec: Some(Arc::new(spec)),
+            ..State::default()
+        }
     }
 
     fn set_verdict(state: &mut State, number: usize, health: Verdict) {
-        state
-            .verdicts
-            .insert(name(number), VerdictRecord { health, since: WallTime(0), evidence: Vec::new() });
+        state.verdicts.insert(
+            name(number),
+            VerdictRecord {
+                health,
+                since: WallTime(0),
+                evidence: Vec::new(),
+            },
+        );
     }
 
     fn build(state: &State) -> RoutingTable {
-        RoutingTable::empty().updated(state, &TableStats::default()).table
+        RoutingTable::empty()
+            .updated(state, &TableStats::default())
+            .table
     }
 
     #[test]
     fn one_verdict_changes_one_upstream_and_shares_the_rest() {
         let mut state = state(2_000, &[&[], &[], &[1, 3]]);
         let before = build(&state);
-        assert_eq!(before.sets.len(), 2, "routes with the same upstreams share a set");
+        assert_eq!(
+            before.sets.len(),
+            2,
+            "routes with the same upstreams share a set"
+        );
         set_verdict(&mut state, 8, Verdict::Unhealthy);
         let update = before.updated(&state, &TableStats::default());
-        assert_eq!((update.affected, update.is_rebuilt, update.affects_tls), ([8].into(), false, false));
+        assert_eq!(
+            (update.affected, update.is_rebuilt, update.affects_tls),
+            ([8].into(), false, false)
+        );
         assert!(Arc::ptr_eq(&before.upstreams, &update.table.upstreams));
         assert!(Arc::ptr_eq(&before.routes, &update.table.routes));
         assert!(Arc::ptr_eq(&before.sets[1], &update.table.sets[1]));

@@ -51,15 +51,27 @@ async fn proxy(change: impl FnOnce(&mut ProxySpec)) -> TestProxy {
 #[tokio::test]
 async fn the_largest_client_gives_way_in_every_state() {
     let upload = "POST /web/ HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\na";
-    for text in ["", "GET /web/ HT", upload, "PUT /web/ HTTP/1.1\r\nHost: a\r\n\r\n", UPGRADE] {
+    for text in [
+        "",
+        "GET /web/ HT",
+        upload,
+        "PUT /web/ HTTP/1.1\r\nHost: a\r\n\r\n",
+        UPGRADE,
+    ] {
         let (proxy, mut open) = (proxy(|_| ()).await, Vec::new());
         for _ in 0..MAX {
             open.push(send(2, proxy.floating, text).await);
         }
         let is_full = || proxy.proxy.load().connections == MAX;
-        until("the node is full", || is_full() && (text != UPGRADE || proxy.proxy.load().tunnels == MAX))
-            .await;
-        assert_eq!(proxy.proxy.overload(), None, "one address may use all the room");
+        until("the node is full", || {
+            is_full() && (text != UPGRADE || proxy.proxy.load().tunnels == MAX)
+        })
+        .await;
+        assert_eq!(
+            proxy.proxy.overload(),
+            None,
+            "one address may use all the room"
+        );
         for to in [proxy.floating, proxy.own] {
             assert_eq!(status(&mut send(2, to, &get("/web/")).await).await, "503");
             let mut other = send(3, to, UPGRADE).await;
@@ -67,7 +79,13 @@ async fn the_largest_client_gives_way_in_every_state() {
             open.push(other);
             until("one connection has given way", is_full).await;
         }
-        assert!(proxy.proxy.overload().unwrap().contains("127.0.0.2 exceeds its share"));
+        assert!(
+            proxy
+                .proxy
+                .overload()
+                .unwrap()
+                .contains("127.0.0.2 exceeds its share")
+        );
     }
 }
 
@@ -80,7 +98,10 @@ async fn calls_give_way_neither_to_silent_connections_nor_to_probes() {
     until("the node is full", || proxy.proxy.load().tunnels == MAX).await;
     for host in 3..20 {
         open.push(send(host, proxy.floating, "").await);
-        assert_eq!(status(&mut send(host, proxy.floating, &get("/.well-known/twinsite")).await).await, "200");
+        assert_eq!(
+            status(&mut send(host, proxy.floating, &get("/.well-known/twinsite")).await).await,
+            "200"
+        );
     }
     assert_eq!(proxy.proxy.load().tunnels, MAX);
 }
@@ -89,9 +110,14 @@ async fn calls_give_way_neither_to_silent_connections_nor_to_probes() {
 async fn a_proxy_in_front_counts_by_its_clients() {
     for has_header in [false, true] {
         let front = vec!["127.0.0.2/32".parse().unwrap()];
-        let proxy =
-            proxy(|it| if has_header { it.proxy_protocol_from = front } else { it.trusted_proxies = front })
-                .await;
+        let proxy = proxy(|it| {
+            if has_header {
+                it.proxy_protocol_from = front
+            } else {
+                it.trusted_proxies = front
+            }
+        })
+        .await;
         let mut open = Vec::new();
         for client in (0..MAX).map(|_| "192.0.2.1").chain(["192.0.2.2"]) {
             let text = if has_header {
@@ -103,7 +129,13 @@ async fn a_proxy_in_front_counts_by_its_clients() {
             assert_eq!(status(&mut stream).await, "101");
             open.push(stream);
         }
-        assert!(proxy.proxy.overload().unwrap().contains("192.0.2.1 exceeds its share"));
+        assert!(
+            proxy
+                .proxy
+                .overload()
+                .unwrap()
+                .contains("192.0.2.1 exceeds its share")
+        );
     }
 }
 
@@ -112,10 +144,31 @@ async fn the_client_with_the_most_http2_requests_gives_way() {
     let proxy = proxy(|_| ()).await;
     let mut large = cleartext_http2(send(2, proxy.own, "").await).await;
     let mut small = cleartext_http2(send(3, proxy.own, "").await).await;
-    let open: Vec<_> =
-        (0..MAX).map(|_| Box::pin(large.send_request(request(Method::POST, "/web/", "a")))).collect();
+    let open: Vec<_> = (0..MAX)
+        .map(|_| Box::pin(large.send_request(request(Method::POST, "/web/", "a"))))
+        .collect();
     until("the node is full", || proxy.proxy.load().requests == MAX).await;
-    assert_eq!(large.send_request(request(Method::GET, "/web/", "")).await.unwrap().status(), 503);
-    assert_eq!(small.send_request(request(Method::GET, "/web/", "")).await.unwrap().status(), 200);
-    assert!(tokio::time::timeout(SOON, futures_util::future::select_all(open)).await.unwrap().0.is_err());
+    assert_eq!(
+        large
+            .send_request(request(Method::GET, "/web/", ""))
+            .await
+            .unwrap()
+            .status(),
+        503
+    );
+    assert_eq!(
+        small
+            .send_request(request(Method::GET, "/web/", ""))
+            .await
+            .unwrap()
+            .status(),
+        200
+    );
+    assert!(
+        tokio::time::timeout(SOON, futures_util::future::select_all(open))
+            .await
+            .unwrap()
+            .0
+            .is_err()
+    );
 }

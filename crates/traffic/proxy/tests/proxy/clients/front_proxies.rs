@@ -28,9 +28,15 @@ async fn behind(uses_proxy_protocol: bool) -> TestProxy {
 /// Starts the proxy in front, and checks that varied requests reach the upstream whole.
 async fn every_request_arrives(mut front: Command, at: SocketAddr, folder: &Path, version: &str) {
     let _running = front.spawn().unwrap();
-    until("the proxy in front listens", || std::net::TcpStream::connect(at).is_ok()).await;
+    until("the proxy in front listens", || {
+        std::net::TcpStream::connect(at).is_ok()
+    })
+    .await;
     // The large body exceeds the HTTP/2 window.
-    let (large, cookie) = ("0123456789".repeat(150_000), format!("a={}; b=2", "c".repeat(3_000)));
+    let (large, cookie) = (
+        "0123456789".repeat(150_000),
+        format!("a={}; b=2", "c".repeat(3_000)),
+    );
     std::fs::write(folder.join("large"), &large).unwrap();
     for (method, target, body) in [
         ("GET", "/web/", ""),
@@ -45,8 +51,20 @@ async fn every_request_arrives(mut front: Command, at: SocketAddr, folder: &Path
         ("PROPFIND", "/web/dav", "<a/>"),
     ] {
         let Some(mut curl) = curl() else { return };
-        curl.current_dir(folder).args(["--interface", CLIENT, "--request", method, "--cookie", &cookie]);
-        curl.args(["--header", &format!("Host: {HOST}"), "--header", "X-Forwarded-For: 192.0.2.66"]);
+        curl.current_dir(folder).args([
+            "--interface",
+            CLIENT,
+            "--request",
+            method,
+            "--cookie",
+            &cookie,
+        ]);
+        curl.args([
+            "--header",
+            &format!("Host: {HOST}"),
+            "--header",
+            "X-Forwarded-For: 192.0.2.66",
+        ]);
         if !body.is_empty() {
             curl.args(["--data-binary", if body == large { "@large" } else { body }]);
         }
@@ -60,20 +78,33 @@ async fn every_request_arrives(mut front: Command, at: SocketAddr, folder: &Path
             format!("\r\nvia: {version} twinsite\r\n"),
             format!("\r\n\r\n{body}"),
         ] {
-            assert_eq!(text.matches(&wanted).count(), 3, "{method} {target}, {wanted:.80}: {text:.4000}");
+            assert_eq!(
+                text.matches(&wanted).count(),
+                3,
+                "{method} {target}, {wanted:.80}: {text:.4000}"
+            );
         }
     }
 }
 
 #[tokio::test]
 async fn haproxy_reaches_the_proxy_by_http2() {
-    for (forwarding, server_option) in [("option forwardfor", ""), ("", "send-proxy"), ("", "send-proxy-v2")]
-    {
-        let Some(mut haproxy) = program("haproxy") else { return };
+    for (forwarding, server_option) in [
+        ("option forwardfor", ""),
+        ("", "send-proxy"),
+        ("", "send-proxy-v2"),
+    ] {
+        let Some(mut haproxy) = program("haproxy") else {
+            return;
+        };
         let (certificate, folder) = (Certificate::new("meet", HOST), tempfile::tempdir().unwrap());
         let mut bench = behind(forwarding.is_empty()).await;
         bench.enable_tls(&[&certificate]).await;
-        let (at, to, file) = (reserved_address(), bench.floating, folder.path().join("haproxy.cfg"));
+        let (at, to, file) = (
+            reserved_address(),
+            bench.floating,
+            folder.path().join("haproxy.cfg"),
+        );
         let configuration = format!(
             "global\n maxconn 100\nlisten front\n mode http\n bind {at}\n {forwarding}\n timeout connect 30s\n \
              timeout client 30s\n timeout server 30s\n server node {to} ssl verify none alpn h2 {server_option}\n"
@@ -85,19 +116,24 @@ async fn haproxy_reaches_the_proxy_by_http2() {
 }
 
 async fn through_nginx(at: SocketAddr, modules: &str, server: &str) {
-    let Some(mut nginx) = program("nginx") else { return };
+    let Some(mut nginx) = program("nginx") else {
+        return;
+    };
     let folder = tempfile::tempdir().unwrap();
-    let configuration = format!("{modules} daemon off; master_process off; pid pid; events {{}} {server}");
+    let configuration =
+        format!("{modules} daemon off; master_process off; pid pid; events {{}} {server}");
     std::fs::write(folder.path().join("nginx.conf"), configuration).unwrap();
-    nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(folder.path());
+    nginx
+        .args(["-e", "stderr", "-c", "nginx.conf", "-p"])
+        .arg(folder.path());
     every_request_arrives(nginx, at, folder.path(), "1.1").await;
 }
 
 #[tokio::test]
 async fn nginx_reaches_the_proxy_by_http1() {
     let (bench, at) = (behind(false).await, reserved_address());
-    let paths =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {kind};"));
     let server = format!(
         "http {{ access_log off; client_max_body_size 0; {} upstream node {{ server {}; keepalive 4; }} \
          server {{ listen {at}; location / {{ proxy_pass http://node; proxy_http_version 1.1; \

@@ -28,7 +28,11 @@ async fn strict_server(got: Arc<Mutex<ReceivedRequests>>) -> SocketAddr {
                     Ok(None) => return,
                     Err(violation) => return got.lock().violations.push(violation),
                 }
-                if stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").await.is_err() {
+                if stream
+                    .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }
@@ -59,7 +63,9 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
     }
     let (mut lengths, mut codings, mut hosts) = (Vec::new(), Vec::new(), 0);
     for line in lines {
-        let Some((name, value)) = line.split_once(':') else { return Err(format!("line: {line:?}")) };
+        let Some((name, value)) = line.split_once(':') else {
+            return Err(format!("line: {line:?}"));
+        };
         if name.is_empty() || name.contains([' ', '\t']) {
             return Err(format!("name: {name:?}"));
         }
@@ -71,7 +77,9 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
         }
     }
     if hosts != 1 || lengths.len() + codings.len() > 1 {
-        return Err(format!("{hosts} hosts, lengths {lengths:?}, codings {codings:?}"));
+        return Err(format!(
+            "{hosts} hosts, lengths {lengths:?}, codings {codings:?}"
+        ));
     }
     let mut body = Vec::new();
     if let Some(length) = lengths.first() {
@@ -88,14 +96,19 @@ async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8
             return Err(format!("coding {coding:?}"));
         }
         loop {
-            let Ok(size) = line(stream).await else { return Ok(None) };
-            let count = usize::from_str_radix(&size, 16).map_err(|_| format!("chunk size {size:?}"))?;
+            let Ok(size) = line(stream).await else {
+                return Ok(None);
+            };
+            let count =
+                usize::from_str_radix(&size, 16).map_err(|_| format!("chunk size {size:?}"))?;
             let mut chunk = vec![0; count];
             if stream.read_exact(&mut chunk).await.is_err() {
                 return Ok(None);
             }
             body.extend(chunk);
-            let Ok(end) = line(stream).await else { return Ok(None) };
+            let Ok(end) = line(stream).await else {
+                return Ok(None);
+            };
             if !end.is_empty() {
                 return Err(format!("after a chunk: {end:?}"));
             }
@@ -121,13 +134,19 @@ async fn send_raw(to: SocketAddr, what: &[u8]) -> String {
     stream.write_all(what).await.unwrap();
     let mut answer = Vec::new();
     let closed = timeout(SOON, stream.read_to_end(&mut answer)).await;
-    assert!(closed.is_ok(), "not closed after {:?}", String::from_utf8_lossy(what));
+    assert!(
+        closed.is_ok(),
+        "not closed after {:?}",
+        String::from_utf8_lossy(what)
+    );
     String::from_utf8_lossy(&answer).into_owned()
 }
 
 fn statuses(answers: &str) -> Vec<u16> {
     let heads = answers.match_indices("HTTP/1.1 ");
-    heads.filter_map(|(at, _)| answers.get(at + 9..at + 12)?.parse().ok()).collect()
+    heads
+        .filter_map(|(at, _)| answers.get(at + 9..at + 12)?.parse().ok())
+        .collect()
 }
 
 async fn bench() -> (TestProxy, Arc<Mutex<ReceivedRequests>>) {
@@ -148,31 +167,76 @@ const HIDDEN: &str = "GET /web/hidden HTTP/1.1\r\nHost: meet.example.org\r\n\r\n
 async fn ambiguous_requests_are_rejected_and_the_connection_closed() {
     let (bench, got) = bench().await;
     let cases: Vec<(&str, Vec<u8>)> = vec![
-        ("two lengths", request("Content-Length: 5\r\nContent-Length: 6\r\n", "hello")),
-        ("two lengths in a line", request("Content-Length: 5, 6\r\n", "hello")),
-        ("a signed length", request("Content-Length: +5\r\n", "hello")),
-        ("a negative length", request("Content-Length: -5\r\n", "hello")),
-        ("a hexadecimal length", request("Content-Length: 0x5\r\n", "hello")),
+        (
+            "two lengths",
+            request("Content-Length: 5\r\nContent-Length: 6\r\n", "hello"),
+        ),
+        (
+            "two lengths in a line",
+            request("Content-Length: 5, 6\r\n", "hello"),
+        ),
+        (
+            "a signed length",
+            request("Content-Length: +5\r\n", "hello"),
+        ),
+        (
+            "a negative length",
+            request("Content-Length: -5\r\n", "hello"),
+        ),
+        (
+            "a hexadecimal length",
+            request("Content-Length: 0x5\r\n", "hello"),
+        ),
         ("an empty length", request("Content-Length: \r\n", "hello")),
-        ("a length beyond all numbers", request("Content-Length: 99999999999999999999999\r\n", "hello")),
-        ("an unknown coding", request("Transfer-Encoding: xchunked\r\n", "5\r\nhello\r\n0\r\n\r\n")),
+        (
+            "a length beyond all numbers",
+            request("Content-Length: 99999999999999999999999\r\n", "hello"),
+        ),
+        (
+            "an unknown coding",
+            request("Transfer-Encoding: xchunked\r\n", "5\r\nhello\r\n0\r\n\r\n"),
+        ),
         (
             "chunked, and then another coding",
-            request("Transfer-Encoding: chunked, identity\r\n", "5\r\nhello\r\n0\r\n\r\n"),
+            request(
+                "Transfer-Encoding: chunked, identity\r\n",
+                "5\r\nhello\r\n0\r\n\r\n",
+            ),
         ),
-        ("a space before the colon", request("Content-Length : 5\r\n", "hello")),
-        ("a tab before the colon", request("Transfer-Encoding\t: chunked\r\n", "0\r\n\r\n")),
+        (
+            "a space before the colon",
+            request("Content-Length : 5\r\n", "hello"),
+        ),
+        (
+            "a tab before the colon",
+            request("Transfer-Encoding\t: chunked\r\n", "0\r\n\r\n"),
+        ),
         ("a line that goes on", request("X-A: b\r\n c: d\r\n", "")),
         ("NUL in a value", request("X-A: a\0b\r\n", "")),
         ("CR in a value", request("X-A: a\rb\r\n", "")),
-        ("a name with a control character", request("X\x01A: b\r\n", "")),
+        (
+            "a name with a control character",
+            request("X\x01A: b\r\n", ""),
+        ),
         ("no name", request(": b\r\n", "")),
         ("two hosts", request("Host: other.example\r\n", "")),
         ("no host", b"GET /web/ HTTP/1.1\r\n\r\n".to_vec()),
-        ("a host with a user", b"GET /web/ HTTP/1.1\r\nHost: a@b\r\n\r\n".to_vec()),
-        ("a space in the target", b"GET /web/ a HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
-        ("an unknown version", b"GET /web/ HTTP/3.7\r\nHost: x\r\n\r\n".to_vec()),
-        ("CONNECT", b"CONNECT meet.example.org:443 HTTP/1.1\r\nHost: meet.example.org:443\r\n\r\n".to_vec()),
+        (
+            "a host with a user",
+            b"GET /web/ HTTP/1.1\r\nHost: a@b\r\n\r\n".to_vec(),
+        ),
+        (
+            "a space in the target",
+            b"GET /web/ a HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
+        ),
+        (
+            "an unknown version",
+            b"GET /web/ HTTP/3.7\r\nHost: x\r\n\r\n".to_vec(),
+        ),
+        (
+            "CONNECT",
+            b"CONNECT meet.example.org:443 HTTP/1.1\r\nHost: meet.example.org:443\r\n\r\n".to_vec(),
+        ),
     ];
     for (what, raw) in cases {
         // Any bytes parsed as a second request would get a response too.
@@ -194,17 +258,37 @@ async fn malformed_bodies_never_become_requests() {
     for (what, raw) in [
         ("a signed chunk size", chunked("+5\r\nhello\r\n0\r\n\r\n")),
         ("an empty chunk size", chunked("\r\nhello\r\n0\r\n\r\n")),
-        ("a chunk size in another base", chunked("0x5\r\nhello\r\n0\r\n\r\n")),
-        ("a chunk size beyond all numbers", chunked("fffffffffffffffff\r\nhello\r\n0\r\n\r\n")),
-        ("a chunk longer than its size", chunked("2\r\nhello\r\n0\r\n\r\n")),
-        ("a chunk that ends with LF", chunked("5\r\nhello\n0\r\n\r\n")),
-        ("an endless extension", chunked(&format!("5;{}\r\nhello\r\n0\r\n\r\n", "x".repeat(100_000)))),
+        (
+            "a chunk size in another base",
+            chunked("0x5\r\nhello\r\n0\r\n\r\n"),
+        ),
+        (
+            "a chunk size beyond all numbers",
+            chunked("fffffffffffffffff\r\nhello\r\n0\r\n\r\n"),
+        ),
+        (
+            "a chunk longer than its size",
+            chunked("2\r\nhello\r\n0\r\n\r\n"),
+        ),
+        (
+            "a chunk that ends with LF",
+            chunked("5\r\nhello\n0\r\n\r\n"),
+        ),
+        (
+            "an endless extension",
+            chunked(&format!("5;{}\r\nhello\r\n0\r\n\r\n", "x".repeat(100_000))),
+        ),
     ] {
         let answers = send_raw(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
         let got = std::mem::take(&mut *got.lock());
         assert_eq!(got.violations, Vec::<String>::new(), "{what}");
         assert!(got.requests.is_empty(), "{what}: {got:?}");
-        assert!(statuses(&answers).iter().all(|status| (400..500).contains(status)), "{what}: {answers}");
+        assert!(
+            statuses(&answers)
+                .iter()
+                .all(|status| (400..500).contains(status)),
+            "{what}: {answers}"
+        );
     }
 }
 
@@ -295,7 +379,11 @@ async fn the_proxy_parses_bytes_after_a_refused_upgrade() {
     let smuggled = "GET /nowhere HTTP/1.1\r\nHost: meet.example.org\r\nConnection: close\r\n\r\n";
     let answers = send_raw(bench.own, format!("{upgrade}{smuggled}").as_bytes()).await;
     let got = std::mem::take(&mut *got.lock());
-    assert_eq!((got.requests.len(), got.violations.len()), (1, 0), "{got:?}");
+    assert_eq!(
+        (got.requests.len(), got.violations.len()),
+        (1, 0),
+        "{got:?}"
+    );
     assert_eq!(statuses(&answers), [200, 404], "{answers}");
 }
 
@@ -305,18 +393,34 @@ async fn oversized_requests_are_rejected() {
     let long = "x".repeat(100_000);
     let many = "X-A: b\r\n".repeat(2_000);
     for (what, raw, expected) in [
-        ("a long target", format!("GET /web/{long} HTTP/1.1\r\nHost: x\r\n\r\n"), &[414, 431][..]),
-        ("a long header", format!("GET /web/ HTTP/1.1\r\nHost: x\r\nX-A: {long}\r\n\r\n"), &[431]),
-        ("many headers", format!("GET /web/ HTTP/1.1\r\nHost: x\r\n{many}\r\n"), &[431]),
+        (
+            "a long target",
+            format!("GET /web/{long} HTTP/1.1\r\nHost: x\r\n\r\n"),
+            &[414, 431][..],
+        ),
+        (
+            "a long header",
+            format!("GET /web/ HTTP/1.1\r\nHost: x\r\nX-A: {long}\r\n\r\n"),
+            &[431],
+        ),
+        (
+            "many headers",
+            format!("GET /web/ HTTP/1.1\r\nHost: x\r\n{many}\r\n"),
+            &[431],
+        ),
         (
             "a long body",
-            "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 5000\r\nConnection: close\r\n\r\n".to_owned(),
+            "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 5000\r\nConnection: close\r\n\r\n"
+                .to_owned(),
             &[413],
         ),
     ] {
         let answers = send_raw(bench.own, raw.as_bytes()).await;
         let statuses = statuses(&answers);
-        assert!(statuses.len() == 1 && expected.contains(&statuses[0]), "{what}: {answers}");
+        assert!(
+            statuses.len() == 1 && expected.contains(&statuses[0]),
+            "{what}: {answers}"
+        );
     }
     assert_eq!(*got.lock(), ReceivedRequests::default());
 }
@@ -327,7 +431,10 @@ async fn a_slowly_sent_head_times_out() {
     bench.change(|spec, _| spec.proxy.head_timeout.0 = Duration::from_secs(1));
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     let drip = async {
-        for byte in b"GET /web/ HTTP/1.1\r\nX-A: ".iter().chain(std::iter::repeat_n(&b'a', 10_000)) {
+        for byte in b"GET /web/ HTTP/1.1\r\nX-A: "
+            .iter()
+            .chain(std::iter::repeat_n(&b'a', 10_000))
+        {
             if stream.write_all(&[*byte]).await.is_err() {
                 return;
             }

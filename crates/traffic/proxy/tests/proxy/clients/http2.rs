@@ -24,7 +24,10 @@ const PING: u8 = 6;
 
 type Sender = SendRequest<Full<Bytes>>;
 
-pub(crate) async fn connected(bench: &mut TestProxy, certificate: &Certificate) -> TlsStream<TcpStream> {
+pub(crate) async fn connected(
+    bench: &mut TestProxy,
+    certificate: &Certificate,
+) -> TlsStream<TcpStream> {
     bench.enable_tls(&[certificate]).await;
     let config = certificate.trusted(&[b"h2", b"http/1.1"]);
     let stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
@@ -34,7 +37,8 @@ pub(crate) async fn connected(bench: &mut TestProxy, certificate: &Certificate) 
 
 pub(crate) async fn client(bench: &mut TestProxy, certificate: &Certificate) -> Sender {
     let stream = connected(bench, certificate).await;
-    let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+    let shaken =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (sender, connection) = shaken.unwrap();
     tokio::spawn(connection);
     sender
@@ -42,7 +46,10 @@ pub(crate) async fn client(bench: &mut TestProxy, certificate: &Certificate) -> 
 
 pub(crate) fn request(method: Method, path: &str, body: &'static str) -> Request<Full<Bytes>> {
     let uri = format!("https://{HOST}{path}");
-    let builder = Request::builder().method(method).uri(uri).version(Version::HTTP_2);
+    let builder = Request::builder()
+        .method(method)
+        .uri(uri)
+        .version(Version::HTTP_2);
     builder
         .header("cookie", "a=1")
         .header("cookie", "b=2")
@@ -51,7 +58,16 @@ pub(crate) fn request(method: Method, path: &str, body: &'static str) -> Request
 }
 
 async fn whole(response: Response<Incoming>) -> String {
-    String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
+    String::from_utf8(
+        response
+            .into_body()
+            .collect()
+            .await
+            .unwrap()
+            .to_bytes()
+            .to_vec(),
+    )
+    .unwrap()
 }
 
 #[tokio::test]
@@ -63,14 +79,24 @@ async fn many_requests_on_one_connection() {
         let mut sender = sender.clone();
         async move {
             let request = request(Method::POST, &format!("/web/{number}"), "a body");
-            let response = timeout(SOON, sender.send_request(request)).await.unwrap().unwrap();
+            let response = timeout(SOON, sender.send_request(request))
+                .await
+                .unwrap()
+                .unwrap();
             assert_eq!(response.status(), StatusCode::OK);
             assert!(response.headers().get("connection").is_none());
             whole(response).await
         }
     });
-    for (number, answer) in futures_util::future::join_all(answers).await.into_iter().enumerate() {
-        assert!(answer.contains(&format!("POST /web/{number} HTTP/1.1\r\n")), "{answer}");
+    for (number, answer) in futures_util::future::join_all(answers)
+        .await
+        .into_iter()
+        .enumerate()
+    {
+        assert!(
+            answer.contains(&format!("POST /web/{number} HTTP/1.1\r\n")),
+            "{answer}"
+        );
         assert!(answer.contains(&format!("host: {HOST}\r\n")), "{answer}");
         assert!(answer.contains("cookie: a=1; b=2\r\n"), "{answer}");
         assert!(answer.contains("x-forwarded-proto: https\r\n"), "{answer}");
@@ -79,7 +105,10 @@ async fn many_requests_on_one_connection() {
     }
     // A response from the proxy itself.
     let mut sender = sender;
-    let response = sender.send_request(request(Method::GET, "/nowhere", "")).await.unwrap();
+    let response = sender
+        .send_request(request(Method::GET, "/nowhere", ""))
+        .await
+        .unwrap();
     assert_eq!(response.status(), StatusCode::NOT_FOUND);
 }
 
@@ -90,7 +119,10 @@ async fn gated_upstream(wait: tokio::sync::watch::Receiver<bool>) -> std::net::S
         async move {
             read_until(&mut stream, b"\r\n\r\n").await;
             wait.wait_for(|go| *go).await.unwrap();
-            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate").await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate")
+                .await
+                .unwrap();
         }
     })
     .await
@@ -112,7 +144,10 @@ async fn the_connection_limit_also_limits_streams() {
     assert_eq!(refused.headers()["retry-after"], "1");
     go.send_replace(true);
     for answer in under_way {
-        assert_eq!(whole(timeout(SOON, answer).await.unwrap().unwrap().unwrap()).await, "late");
+        assert_eq!(
+            whole(timeout(SOON, answer).await.unwrap().unwrap().unwrap()).await,
+            "late"
+        );
     }
     let answer = timeout(SOON, ask()).await.unwrap().unwrap().unwrap();
     assert_eq!(answer.status(), StatusCode::OK, "there is room again");
@@ -126,11 +161,18 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     let mut bench = TestProxy::new(&[("one", slow)]).await;
     let mut sender = client(&mut bench, &certificate).await;
     let under_way = tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
-    until("the request is under way", || bench.proxy.load().requests == 1).await;
+    until("the request is under way", || {
+        bench.proxy.load().requests == 1
+    })
+    .await;
     bench.proxy.drain_floating(&public());
     // The client gets GOAWAY before the response, and the response still arrives.
     let gone = async {
-        while sender.send_request(request(Method::GET, "/nowhere", "")).await.is_ok() {
+        while sender
+            .send_request(request(Method::GET, "/nowhere", ""))
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -138,7 +180,10 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     go.send_replace(true);
     let response = timeout(SOON, under_way).await.unwrap().unwrap().unwrap();
     assert_eq!(whole(response).await, "late");
-    until("no connection is open any more", || bench.proxy.load().connections == 0).await;
+    until("no connection is open any more", || {
+        bench.proxy.load().connections == 0
+    })
+    .await;
 }
 
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -152,7 +197,10 @@ async fn a_flooding_client_is_disconnected() {
     let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     for flood in [frame(PING, 0, 0, &[7; 8]), frame(SETTINGS, 0, 0, &[])] {
         let mut stream = connected(&mut bench, &certificate).await;
-        stream.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
+        stream
+            .write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())
+            .await
+            .unwrap();
         let (mut from, mut to) = tokio::io::split(stream);
         let reads = tokio::spawn(async move {
             let mut sink = vec![0; 64 * 1024];
@@ -163,7 +211,10 @@ async fn a_flooding_client_is_disconnected() {
         timeout(SOON, floods).await.unwrap();
         timeout(SOON, reads).await.unwrap().unwrap();
     }
-    until("their places are free again", || bench.proxy.load().connections == 0).await;
+    until("their places are free again", || {
+        bench.proxy.load().connections == 0
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -181,7 +232,10 @@ async fn a_stalled_stream_releases_its_upstream() {
     head.extend(b"/web/");
     head.extend([0x01, 1, b'x']);
     let request = frame(HEADERS, 0x05, 1, &head);
-    stream.write_all(&[PREFACE, &no_window, &request].concat()).await.unwrap();
+    stream
+        .write_all(&[PREFACE, &no_window, &request].concat())
+        .await
+        .unwrap();
     let mut read = [0; 9];
     let reset = async {
         loop {

@@ -17,22 +17,36 @@ async fn tunnels_count_towards_the_connection_limit() {
         tunnels.push(socket);
     }
     let mut kept = TcpStream::connect(bench.own).await.unwrap();
-    kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .unwrap();
     assert!(kept.read(&mut [0; 4_096]).await.unwrap() > 0);
-    assert_eq!((bench.proxy.load().connections, bench.proxy.load().tunnels), (3, 2));
+    assert_eq!(
+        (bench.proxy.load().connections, bench.proxy.load().tunnels),
+        (3, 2)
+    );
     for to in [bench.floating, bench.own] {
         let answer = ask(to, &get("/web/")).await;
-        assert!(answer.starts_with("HTTP/1.1 503 "), "one too many: {answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 503 "),
+            "one too many: {answer}"
+        );
         assert!(
             answer.contains("retry-after: 1\r\n") && answer.contains("connection: close\r\n"),
             "{answer}"
         );
     }
     drop(tunnels);
-    until("the tunnels are forgotten", || bench.proxy.load().connections == 1).await;
+    until("the tunnels are forgotten", || {
+        bench.proxy.load().connections == 1
+    })
+    .await;
     for to in [bench.floating, bench.own] {
         let answer = ask(to, &get("/web/")).await;
-        assert!(answer.starts_with("HTTP/1.1 200 "), "there is room again: {answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 200 "),
+            "there is room again: {answer}"
+        );
     }
 }
 
@@ -49,19 +63,31 @@ async fn idle_connections_close_when_the_node_is_nearly_full() {
     let mut kept = Vec::new();
     for _ in 0..7 {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
-        stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        stream
+            .write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n")
+            .await
+            .unwrap();
         let head = read_until(&mut stream, b"\r\n\r\n").await;
-        assert!(!String::from_utf8_lossy(&head).contains("connection: close"), "there is room");
+        assert!(
+            !String::from_utf8_lossy(&head).contains("connection: close"),
+            "there is room"
+        );
         kept.push(stream);
     }
     let last = "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n";
     let answer = ask(bench.own, last).await;
-    assert!(answer.contains("connection: close\r\n"), "the last place is for one request: {answer}");
+    assert!(
+        answer.contains("connection: close\r\n"),
+        "the last place is for one request: {answer}"
+    );
     until("it is free again", || bench.proxy.load().connections == 7).await;
     let mut tunnel = websocket(bench.own, "/rooms/?roomId=r").await;
     assert!(tunnel.next().await.unwrap().is_ok());
     assert_eq!(bench.proxy.load().connections, 8);
-    until("one that is idle made room", || bench.proxy.load().connections < 8).await;
+    until("one that is idle made room", || {
+        bench.proxy.load().connections < 8
+    })
+    .await;
 }
 
 /// The kernel assigns by hash. Without rebalancing, half of all new connections would go to the busy core
@@ -71,7 +97,10 @@ async fn connections_are_spread_over_the_cores() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let enter = async || {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
-        stream.write_all(b"GET /rooms/?roomId=r HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        stream
+            .write_all(b"GET /rooms/?roomId=r HTTP/1.1\r\nHost: x\r\n\r\n")
+            .await
+            .unwrap();
         read_until(&mut stream, b"\r\n\r\n").await;
         (bench.book.asked_by.lock().last().unwrap().clone(), stream)
     };
@@ -79,16 +108,23 @@ async fn connections_are_spread_over_the_cores() {
     while open.len() < 40 {
         open.push(enter().await);
     }
-    let on_first = |open: &[(String, TcpStream)]| open.iter().filter(|(core, _)| core == "proxy-0").count();
+    let on_first =
+        |open: &[(String, TcpStream)]| open.iter().filter(|(core, _)| core == "proxy-0").count();
     let first = on_first(&open);
     assert!((17..=23).contains(&first), "{first} of 40");
     open.retain(|(core, _)| core != "proxy-0");
-    until("they are gone", || bench.proxy.load().connections as usize == open.len()).await;
+    until("they are gone", || {
+        bench.proxy.load().connections as usize == open.len()
+    })
+    .await;
     while open.len() < 40 {
         open.push(enter().await);
     }
     let first = on_first(&open);
-    assert!((17..=23).contains(&first), "{first} of 40 once one core was empty");
+    assert!(
+        (17..=23).contains(&first),
+        "{first} of 40 once one core was empty"
+    );
 }
 
 /// Lease renewal must not wait for client traffic.
@@ -103,16 +139,24 @@ async fn workers_run_at_a_lower_priority() {
     let _bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     // The first thread of this process is named after its program, `proxy-` and a hash.
     let is_core = |stat: &String| {
-        let number = stat.split_once("(proxy-").and_then(|(_, rest)| rest.split_once(") "));
+        let number = stat
+            .split_once("(proxy-")
+            .and_then(|(_, rest)| rest.split_once(") "));
         number.is_some_and(|(number, _)| number.parse::<u8>().is_ok())
     };
     let cores = || -> Vec<i32> {
         let threads = std::fs::read_dir("/proc/self/task").unwrap();
-        let stats =
-            threads.filter_map(|thread| std::fs::read_to_string(thread.unwrap().path().join("stat")).ok());
+        let stats = threads
+            .filter_map(|thread| std::fs::read_to_string(thread.unwrap().path().join("stat")).ok());
         stats.filter(is_core).map(|stat| nice_of(&stat)).collect()
     };
     let nicer = (usual + 5).min(19);
-    until("every core is nicer", || !cores().is_empty() && cores().iter().all(|nice| *nice == nicer)).await;
-    assert_eq!(nice_of(&std::fs::read_to_string("/proc/thread-self/stat").unwrap()), usual);
+    until("every core is nicer", || {
+        !cores().is_empty() && cores().iter().all(|nice| *nice == nicer)
+    })
+    .await;
+    assert_eq!(
+        nice_of(&std::fs::read_to_string("/proc/thread-self/stat").unwrap()),
+        usual
+    );
 }

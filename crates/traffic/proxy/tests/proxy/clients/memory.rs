@@ -1,7 +1,9 @@
 //! One address holds all the buffers that it can get.
 
 use super::fair_share::{UPGRADE, send, status};
-use crate::fixture::{SOON, TestProxy, get, read_until, reserved_address, scripted, upstream, websocket};
+use crate::fixture::{
+    SOON, TestProxy, get, read_until, reserved_address, scripted, upstream, websocket,
+};
 use crate::routing::routes::header;
 use bytes::Bytes;
 use h2::client::SendRequest;
@@ -30,27 +32,36 @@ async fn proxy() -> TestProxy {
         }
         drop(stream.read_u8().await);
     });
-    TestProxy::with(&[("one", upstream.await), ("full", reserved_address())], |spec| {
-        (spec.proxy.connections_max, spec.proxy.body_bytes_max) = (1_000, 0);
-        spec.upstreams[1].connections_max = Some(0);
-        for route in &mut spec.routes {
-            (route.upstreams, route.compress) = (vec!["one".parse().unwrap()], vec![Compression::Zstd]);
-        }
-        for route in [
-            &format!("name = 'many'\npath = '/many'\nrespond.body = '{}'", "{query}".repeat(560)),
-            "name = 'body'\npath = '/body'\nrespond.body = '{query}'",
-            "name = 'wait'\npath = '/wait'\nupstreams = ['full']",
-        ] {
-            spec.routes.push(toml::from_str(route).unwrap());
-        }
-    })
+    TestProxy::with(
+        &[("one", upstream.await), ("full", reserved_address())],
+        |spec| {
+            (spec.proxy.connections_max, spec.proxy.body_bytes_max) = (1_000, 0);
+            spec.upstreams[1].connections_max = Some(0);
+            for route in &mut spec.routes {
+                (route.upstreams, route.compress) =
+                    (vec!["one".parse().unwrap()], vec![Compression::Zstd]);
+            }
+            for route in [
+                &format!(
+                    "name = 'many'\npath = '/many'\nrespond.body = '{}'",
+                    "{query}".repeat(560)
+                ),
+                "name = 'body'\npath = '/body'\nrespond.body = '{query}'",
+                "name = 'wait'\npath = '/wait'\nupstreams = ['full']",
+            ] {
+                spec.routes.push(toml::from_str(route).unwrap());
+            }
+        },
+    )
     .await
 }
 
 /// Connects by HTTP/2 from 127.0.0.2, with this window for each response.
 async fn http2(to: SocketAddr, window: u32) -> SendRequest<Bytes> {
     let mut builder = h2::client::Builder::new();
-    builder.initial_window_size(window).initial_connection_window_size(1 << 30);
+    builder
+        .initial_window_size(window)
+        .initial_connection_window_size(1 << 30);
     let (sender, connection) = builder.handshake(send(2, to, "").await).await.unwrap();
     tokio::spawn(connection);
     sender
@@ -65,13 +76,22 @@ async fn assert_limited<T>(kib: usize, misuse: impl AsyncFn(SocketAddr) -> T) {
     let (proxy, mut open) = (proxy().await, Vec::new());
     for round in 0..96 * 1_024 / kib {
         if proxy.proxy.overload().is_some() {
-            assert!(round * kib > 32 * 1_024, "the limit came after {round} rounds");
+            assert!(
+                round * kib > 32 * 1_024,
+                "the limit came after {round} rounds"
+            );
             break;
         }
         open.push(timeout(SOON, misuse(proxy.own)).await.unwrap());
     }
     until("the limit is reached", || proxy.proxy.overload().is_some()).await;
-    assert!(proxy.proxy.overload().unwrap().contains("memory for one client is reached, and 127.0.0.2 "));
+    assert!(
+        proxy
+            .proxy
+            .overload()
+            .unwrap()
+            .contains("memory for one client is reached, and 127.0.0.2 ")
+    );
     let large = get(&format!("/body?{}", "a".repeat(60_000)));
     assert_eq!(status(&mut send(3, proxy.own, &large).await).await, "200");
 }
@@ -82,7 +102,9 @@ async fn finished_but_unread_http2_responses_are_limited() {
     assert_limited(5_500, async |to| {
         let (mut client, mut open) = (http2(to, 1).await, Vec::new());
         for _ in 0..100 {
-            let Ok((response, _)) = client.send_request(request(&path), true) else { break };
+            let Ok((response, _)) = client.send_request(request(&path), true) else {
+                break;
+            };
             open.push(response.await);
         }
         open
@@ -108,20 +130,32 @@ async fn an_upload_that_had_to_wait_arrives_whole() {
     })
     .await;
     let occupant = websocket(proxy.own, "/web/").await;
-    let text: String =
-        (0..20_000).flat_map(|number: u32| number.to_string().into_bytes()).map(char::from).collect();
+    let text: String = (0..20_000)
+        .flat_map(|number: u32| number.to_string().into_bytes())
+        .map(char::from)
+        .collect();
     let mut upload = request("/web/");
-    upload.headers_mut().insert("content-length", text.len().into());
+    upload
+        .headers_mut()
+        .insert("content-length", text.len().into());
     let mut client = http2(proxy.own, 1 << 20).await;
     let (response, mut body) = client.send_request(upload, false).unwrap();
     for part in text.as_bytes().chunks(3_000) {
         body.send_data(Bytes::copy_from_slice(part), false).unwrap();
         // This response shows that the proxy has read the part.
-        client.send_request(request("/nowhere"), true).unwrap().0.await.unwrap();
+        client
+            .send_request(request("/nowhere"), true)
+            .unwrap()
+            .0
+            .await
+            .unwrap();
     }
     body.send_data(Bytes::new(), true).unwrap();
     drop(occupant);
-    let (mut echo, mut all) = (timeout(SOON, response).await.unwrap().unwrap().into_body(), Vec::new());
+    let (mut echo, mut all) = (
+        timeout(SOON, response).await.unwrap().unwrap().into_body(),
+        Vec::new(),
+    );
     while let Some(data) = echo.data().await {
         all.extend(data.unwrap());
     }
@@ -144,25 +178,40 @@ async fn unread_responses_and_tunnels_slow_their_client_down_and_stay_open() {
         }
         let mut data = vec![0; 600_000];
         for stream in open.iter_mut().step_by(10) {
-            timeout(SOON, stream.read_exact(&mut data)).await.unwrap().unwrap();
+            timeout(SOON, stream.read_exact(&mut data))
+                .await
+                .unwrap()
+                .unwrap();
         }
-        assert_eq!((proxy.proxy.overload(), proxy.proxy.load().connections), (None, 400));
+        assert_eq!(
+            (proxy.proxy.overload(), proxy.proxy.load().connections),
+            (None, 400)
+        );
     }
 }
 
 #[tokio::test]
 async fn a_finished_upload_counts_only_with_the_buffer_that_remains() {
-    let proxy =
-        TestProxy::with(&[("one", upstream("one").await)], |spec| spec.proxy.connections_max = 1_000).await;
-    let upload =
-        format!("POST /web/ HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{}!", "a".repeat(99_999));
+    let proxy = TestProxy::with(&[("one", upstream("one").await)], |spec| {
+        spec.proxy.connections_max = 1_000
+    })
+    .await;
+    let upload = format!(
+        "POST /web/ HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{}!",
+        "a".repeat(99_999)
+    );
     let mut idle = Vec::new();
     for _ in 0..300 {
         let mut stream = tokio::io::BufReader::new(send(2, proxy.own, &upload).await);
-        tokio::io::AsyncBufReadExt::read_until(&mut stream, b'!', &mut Vec::new()).await.unwrap();
+        tokio::io::AsyncBufReadExt::read_until(&mut stream, b'!', &mut Vec::new())
+            .await
+            .unwrap();
         idle.push(stream);
     }
-    assert_eq!((proxy.proxy.overload(), proxy.proxy.load().connections), (None, 300));
+    assert_eq!(
+        (proxy.proxy.overload(), proxy.proxy.load().connections),
+        (None, 300)
+    );
 }
 
 #[tokio::test]
@@ -180,7 +229,10 @@ async fn compression_pauses_while_a_client_holds_much_memory() {
     }
     assert!(is_compressed(3).await);
     open.clear();
-    until("the connections are closed", || proxy.proxy.load().connections == 0).await;
+    until("the connections are closed", || {
+        proxy.proxy.load().connections == 0
+    })
+    .await;
     let head = read_until(&mut send(2, proxy.own, &text).await, b"\r\n\r\n").await;
     assert!(String::from_utf8(head).unwrap().contains("zstd"));
     assert_eq!(proxy.proxy.overload(), None);
@@ -206,10 +258,21 @@ async fn unread_responses_block_no_other_from_an_http2_upstream() {
     let (mut client, mut bodies) = (http2(proxy.own, 65_535).await, Vec::new());
     let reading = async {
         for _ in 0..=UNREAD {
-            bodies.push(client.send_request(request("/web/"), true).unwrap().0.await.unwrap().into_body());
+            bodies.push(
+                client
+                    .send_request(request("/web/"), true)
+                    .unwrap()
+                    .0
+                    .await
+                    .unwrap()
+                    .into_body(),
+            );
         }
         while let Some(data) = bodies[UNREAD].data().await {
-            bodies[UNREAD].flow_control().release_capacity(data.unwrap().len()).unwrap();
+            bodies[UNREAD]
+                .flow_control()
+                .release_capacity(data.unwrap().len())
+                .unwrap();
         }
     };
     timeout(SOON, reading).await.unwrap();

@@ -46,19 +46,31 @@ async fn a_dot_segment_is_rejected_in_every_spelling() {
 #[tokio::test]
 async fn an_open_path_is_forwarded_as_it_came() {
     let (proxy, _folder) = serving(ROUTES).await;
-    for path in
-        ["/.well-known/a..b/...", "/a?b=/../c", "//a%2F%2Fb", "/a;b=./c\\d", "/%252e%252e/", "/admins;a/"]
-    {
-        assert!(ask(proxy.own, &get(path)).await.contains(&format!("GET {path} HTTP/1.1")), "{path}");
+    for path in [
+        "/.well-known/a..b/...",
+        "/a?b=/../c",
+        "//a%2F%2Fb",
+        "/a;b=./c\\d",
+        "/%252e%252e/",
+        "/admins;a/",
+    ] {
+        assert!(
+            ask(proxy.own, &get(path))
+                .await
+                .contains(&format!("GET {path} HTTP/1.1")),
+            "{path}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_prefix_stripped_within_a_segment_opens_no_closed_path() {
     let (proxy, _folder) = serving(ROUTES).await;
-    for (path, expected) in
-        [("/appprivate/a.txt", "403"), ("/app./private/a.txt", "403"), ("/appdigits.txt", "200")]
-    {
+    for (path, expected) in [
+        ("/appprivate/a.txt", "403"),
+        ("/app./private/a.txt", "403"),
+        ("/appdigits.txt", "200"),
+    ] {
         assert_eq!(status(&proxy, path).await, expected, "{path}");
     }
 }
@@ -82,9 +94,24 @@ async fn a_closed_host_is_closed_in_every_spelling() {
 
 /// Returns a path that some server reads as `clean`.
 fn spelling(clean: &str, random: &mut fastrand::Rng) -> String {
-    const SLASHES: [&str; 12] =
-        ["//", "%2f", "/%2F", "\\", "%5c", ";a/", "/;/", "%3Ba/", "/./", "/x/../", "/x%2f.%2E/", "/x/..;/"];
-    let mut path = random.choice(["/", "/", "/", "//", "/docs/../", "/mgmt/%2e%2e/"]).unwrap().to_owned();
+    const SLASHES: [&str; 12] = [
+        "//",
+        "%2f",
+        "/%2F",
+        "\\",
+        "%5c",
+        ";a/",
+        "/;/",
+        "%3Ba/",
+        "/./",
+        "/x/../",
+        "/x%2f.%2E/",
+        "/x/..;/",
+    ];
+    let mut path = random
+        .choice(["/", "/", "/", "//", "/docs/../", "/mgmt/%2e%2e/"])
+        .unwrap()
+        .to_owned();
     for byte in clean.bytes().skip(1) {
         match (byte, random.u8(..8)) {
             (b'/', ..4) => path += random.choice(SLASHES).unwrap(),
@@ -100,7 +127,13 @@ fn spelling(clean: &str, random: &mut fastrand::Rng) -> String {
 async fn no_spelling_reaches_what_its_clean_form_cannot() {
     let (proxy, _folder) = serving(ROUTES).await;
     let mut random = fastrand::Rng::new();
-    for clean in ["/mgmt/admin/users", "/app/private/a.txt", "/admin/users", "/a/metrics", "/café"] {
+    for clean in [
+        "/mgmt/admin/users",
+        "/app/private/a.txt",
+        "/admin/users",
+        "/a/metrics",
+        "/café",
+    ] {
         for _ in 0..200 {
             let path = spelling(clean, &mut random);
             let status = status(&proxy, &path).await;
@@ -188,12 +221,22 @@ async fn dots_pass_where_no_reading_leaves_the_route_or_reaches_a_closed_path() 
         spec.routes = routes.iter().map(|route| toml::from_str(route).unwrap()).collect();
     })
     .await;
-    for (host, statuses) in [("whole", ["200"; 3]), ("parts", ["200", "200", "400"]), ("closed", ["400"; 3])]
-    {
-        for (path, status) in ["/api/%5Eads%3F%5C.", "/api/./c.txt", "/api/..%2Fa"].into_iter().zip(statuses)
+    for (host, statuses) in [
+        ("whole", ["200"; 3]),
+        ("parts", ["200", "200", "400"]),
+        ("closed", ["400"; 3]),
+    ] {
+        for (path, status) in ["/api/%5Eads%3F%5C.", "/api/./c.txt", "/api/..%2Fa"]
+            .into_iter()
+            .zip(statuses)
         {
-            let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-            assert_eq!(&ask(proxy.own, &request).await[9..12], status, "{host} {path}");
+            let request =
+                format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+            assert_eq!(
+                &ask(proxy.own, &request).await[9..12],
+                status,
+                "{host} {path}"
+            );
         }
     }
 }
@@ -206,11 +249,15 @@ async fn wildcards_count_towards_the_limit_and_an_ordinary_cookie_passes() {
             "headers.Cookie = '*betaN=1*'",
             "header_regex.Cookie = '(?i)GammaN=\\d'",
         ];
-        let routes = (0..200).flat_map(|number| conditions.map(|it| it.replace('N', &number.to_string())));
         let routes =
-            routes.enumerate().map(|(at, it)| format!("name = 'r{at}'\nmatch.{it}\nrespond.status = 403"));
-        spec.routes =
-            routes.chain(["name = 'all'".to_owned()]).map(|route| toml::from_str(&route).unwrap()).collect();
+            (0..200).flat_map(|number| conditions.map(|it| it.replace('N', &number.to_string())));
+        let routes = routes
+            .enumerate()
+            .map(|(at, it)| format!("name = 'r{at}'\nmatch.{it}\nrespond.status = 403"));
+        spec.routes = routes
+            .chain(["name = 'all'".to_owned()])
+            .map(|route| toml::from_str(&route).unwrap())
+            .collect();
     })
     .await;
     let (ordinary, long) = ("beta".repeat(1_000), "beta".repeat(15_000));
@@ -221,8 +268,15 @@ async fn wildcards_count_towards_the_limit_and_an_ordinary_cookie_passes() {
         ("", &long, "414"),
         (&*long, "a", "414"),
     ] {
-        let request = get(&format!("/{path}")).replace("Host:", &format!("Cookie: {cookie}\r\nHost:"));
-        assert_eq!(&ask(proxy.own, &request).await[9..12], status, "{} {}", path.len(), cookie.len());
+        let request =
+            get(&format!("/{path}")).replace("Host:", &format!("Cookie: {cookie}\r\nHost:"));
+        assert_eq!(
+            &ask(proxy.own, &request).await[9..12],
+            status,
+            "{} {}",
+            path.len(),
+            cookie.len()
+        );
     }
 }
 

@@ -8,9 +8,16 @@ async fn only_a_browser_gets_the_page_that_reloads_itself() {
     let proxy = TestProxy::new(&[("one", reserved_address())]).await;
     let view = get("/web/").replace("Host", "Accept: text/html,*/*\r\nHost");
     let page = ask(proxy.own, &view).await;
-    assert!(page.starts_with("HTTP/1.1 502 ") && page.contains("http-equiv=\"refresh\""), "{page}");
+    assert!(
+        page.starts_with("HTTP/1.1 502 ") && page.contains("http-equiv=\"refresh\""),
+        "{page}"
+    );
     for other in [get("/web/"), view.replace("GET", "POST")] {
-        assert!(ask(proxy.own, &other).await.ends_with("\r\n\r\nno upstream could be reached\n"));
+        assert!(
+            ask(proxy.own, &other)
+                .await
+                .ends_with("\r\n\r\nno upstream could be reached\n")
+        );
     }
 }
 
@@ -29,13 +36,27 @@ async fn a_route_replaces_its_errors() {
     let proxy = with_routes(&[("one", reserved_address())], &routes).await;
     for (path, status, body, name, value) in [
         ("/text", "503", "502 Bad Gateway", "retry-after", "10"),
-        ("/maintenance", "503", "503.html", "content-type", "text/html; charset=utf-8"),
+        (
+            "/maintenance",
+            "503",
+            "503.html",
+            "content-type",
+            "text/html; charset=utf-8",
+        ),
         ("/missing", "404", "404.html", "content-length", "8"),
-        ("/without-a-file", "502", "no upstream could be reached\n", "retry-after", "1"),
+        (
+            "/without-a-file",
+            "502",
+            "no upstream could be reached\n",
+            "retry-after",
+            "1",
+        ),
     ] {
         let response = ask(proxy.own, &get(path)).await;
         assert!(
-            &response[9..12] == status && response.ends_with(body) && header(&response, name) == [value],
+            &response[9..12] == status
+                && response.ends_with(body)
+                && header(&response, name) == [value],
             "{response}"
         );
     }

@@ -42,9 +42,15 @@ pub(crate) async fn serving(routes: &str) -> (TestProxy, TempDir) {
     ] {
         symlink(target, folder.path().join(link)).unwrap();
     }
-    fs::File::create(folder.path().join("site/large.bin")).unwrap().set_len(LARGE).unwrap();
+    fs::File::create(folder.path().join("site/large.bin"))
+        .unwrap()
+        .set_len(LARGE)
+        .unwrap();
     let routes = routes.replace("ROOT", &format!("'{}/current'", folder.path().display()));
-    (with_routes(&[("one", upstream("one").await)], &routes).await, folder)
+    (
+        with_routes(&[("one", upstream("one").await)], &routes).await,
+        folder,
+    )
 }
 
 async fn plain() -> (TestProxy, TempDir) {
@@ -52,7 +58,11 @@ async fn plain() -> (TestProxy, TempDir) {
 }
 
 async fn with_header(proxy: &TestProxy, path: &str, lines: &str) -> String {
-    ask(proxy.own, &get(path).replace("Connection", &format!("{lines}\r\nConnection"))).await
+    ask(
+        proxy.own,
+        &get(path).replace("Connection", &format!("{lines}\r\nConnection")),
+    )
+    .await
 }
 
 fn status_and_body(answer: &str) -> (&str, &str) {
@@ -63,58 +73,117 @@ fn status_and_body(answer: &str) -> (&str, &str) {
 async fn no_path_or_link_leaves_the_root() {
     let (proxy, folder) = plain().await;
     let pipe = folder.path().join("site/pipe");
-    rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, rustix::fs::Mode::RUSR, 0)
-        .unwrap();
+    rustix::fs::mknodat(
+        rustix::fs::CWD,
+        &pipe,
+        rustix::fs::FileType::Fifo,
+        rustix::fs::Mode::RUSR,
+        0,
+    )
+    .unwrap();
     let absolute = format!("/{}/secret", folder.path().display());
-    for path in
-        ["/../secret", "/%2e%2e/secret", "/docs/..%2f..%2fsecret", "/..\\secret", "/docs/../private/a.txt"]
-    {
-        assert_eq!(status_and_body(&ask(proxy.own, &get(path)).await).0, "400", "{path}");
+    for path in [
+        "/../secret",
+        "/%2e%2e/secret",
+        "/docs/..%2f..%2fsecret",
+        "/..\\secret",
+        "/docs/../private/a.txt",
+    ] {
+        assert_eq!(
+            status_and_body(&ask(proxy.own, &get(path)).await).0,
+            "400",
+            "{path}"
+        );
     }
-    for path in [&absolute, "/out", "/up/secret", "/pipe", "/.git/config", "/%2egit//config"] {
-        assert_eq!(status_and_body(&ask(proxy.own, &get(path)).await), ("404", ""), "{path}");
+    for path in [
+        &absolute,
+        "/out",
+        "/up/secret",
+        "/pipe",
+        "/.git/config",
+        "/%2egit//config",
+    ] {
+        assert_eq!(
+            status_and_body(&ask(proxy.own, &get(path)).await),
+            ("404", ""),
+            "{path}"
+        );
     }
-    assert_eq!(status_and_body(&ask(proxy.own, &get("/a%00")).await), ("400", ""));
+    assert_eq!(
+        status_and_body(&ask(proxy.own, &get("/a%00")).await),
+        ("400", "")
+    );
     assert!(
         status_and_body(&with_header(&proxy, "/long.txt", "Accept-Encoding: gzip").await)
             .1
             .starts_with("text ")
     );
-    assert_eq!(status_and_body(&ask(proxy.own, &get("/in.txt")).await), ("200", "0123456789"));
+    assert_eq!(
+        status_and_body(&ask(proxy.own, &get("/in.txt")).await),
+        ("200", "0123456789")
+    );
 }
 
 #[tokio::test]
 async fn a_directory_redirects_to_its_own_host() {
     let (proxy, _folder) = plain().await;
     for path in ["/docs?a=b", "//docs?a=b", "/%2Fdocs?a=b"] {
-        assert_eq!(header(&ask(proxy.own, &get(path)).await, "location"), ["/docs/?a=b"], "{path}");
+        assert_eq!(
+            header(&ask(proxy.own, &get(path)).await, "location"),
+            ["/docs/?a=b"],
+            "{path}"
+        );
     }
-    assert_eq!(status_and_body(&ask(proxy.own, &get("/docs/")).await), ("200", "docs"));
+    assert_eq!(
+        status_and_body(&ask(proxy.own, &get("/docs/")).await),
+        ("200", "docs")
+    );
 }
 
 #[tokio::test]
 async fn ranges_and_validators_follow_the_file() {
     let (proxy, folder) = plain().await;
     let whole = ask(proxy.own, &get("/digits.txt")).await;
-    let (etag, modified) = (header(&whole, "etag")[0], header(&whole, "last-modified")[0]);
+    let (etag, modified) = (
+        header(&whole, "etag")[0],
+        header(&whole, "last-modified")[0],
+    );
     for (lines, expected) in [
         ("Range: bytes=2-4".to_owned(), ("206", "234")),
         ("Range: bytes=-2".to_owned(), ("206", "89")),
         ("Range: bytes=10-".to_owned(), ("416", "")),
         ("Range: lines=1-2".to_owned(), ("200", "0123456789")),
-        (format!("Range: bytes=8-\r\nIf-Range: {etag}"), ("206", "89")),
-        ("Range: bytes=8-\r\nIf-Range: \"old\"".to_owned(), ("200", "0123456789")),
+        (
+            format!("Range: bytes=8-\r\nIf-Range: {etag}"),
+            ("206", "89"),
+        ),
+        (
+            "Range: bytes=8-\r\nIf-Range: \"old\"".to_owned(),
+            ("200", "0123456789"),
+        ),
         (format!("If-None-Match: {etag}"), ("304", "")),
         (format!("If-Modified-Since: {modified}"), ("304", "")),
     ] {
-        assert_eq!(status_and_body(&with_header(&proxy, "/digits.txt", &lines).await), expected, "{lines}");
+        assert_eq!(
+            status_and_body(&with_header(&proxy, "/digits.txt", &lines).await),
+            expected,
+            "{lines}"
+        );
     }
     let head = ask(proxy.own, &get("/digits.txt").replace("GET", "HEAD")).await;
-    assert_eq!((status_and_body(&head), header(&head, "content-length")), (("200", ""), vec!["10"]));
-    assert_eq!(status_and_body(&ask(proxy.own, &get("/digits.txt").replace("GET", "PUT")).await).0, "405");
+    assert_eq!(
+        (status_and_body(&head), header(&head, "content-length")),
+        (("200", ""), vec!["10"])
+    );
+    assert_eq!(
+        status_and_body(&ask(proxy.own, &get("/digits.txt").replace("GET", "PUT")).await).0,
+        "405"
+    );
     fs::write(folder.path().join("site/digits.txt"), "new").unwrap();
     assert_eq!(
-        status_and_body(&with_header(&proxy, "/digits.txt", &format!("If-None-Match: {etag}")).await),
+        status_and_body(
+            &with_header(&proxy, "/digits.txt", &format!("If-None-Match: {etag}")).await
+        ),
         ("200", "new")
     );
 }
@@ -129,10 +198,16 @@ async fn a_precompressed_copy_keeps_the_type_of_its_file() {
     ] {
         let answer = with_header(&proxy, "/app.js", &format!("Accept-Encoding: {accepted}")).await;
         assert_eq!(
-            (header(&answer, "content-encoding").as_slice(), status_and_body(&answer).1),
+            (
+                header(&answer, "content-encoding").as_slice(),
+                status_and_body(&answer).1
+            ),
             (encoding, body)
         );
-        assert_eq!(header(&answer, "content-type"), ["text/javascript; charset=utf-8"]);
+        assert_eq!(
+            header(&answer, "content-type"),
+            ["text/javascript; charset=utf-8"]
+        );
         assert_eq!(header(&answer, "vary"), ["accept-encoding"]);
     }
 }
@@ -154,29 +229,49 @@ async fn an_application_gets_edits_compression_and_the_access_log() {
     );
     let compressed = with_header(&proxy, "/long.txt", "Accept-Encoding: gzip").await;
     assert_eq!(header(&compressed, "content-encoding"), ["gzip"]);
-    let again = format!("Accept-Encoding: gzip\r\nIf-None-Match: {}", header(&compressed, "etag")[0]);
-    assert_eq!(status_and_body(&with_header(&proxy, "/long.txt", &again).await).0, "304");
+    let again = format!(
+        "Accept-Encoding: gzip\r\nIf-None-Match: {}",
+        header(&compressed, "etag")[0]
+    );
+    assert_eq!(
+        status_and_body(&with_header(&proxy, "/long.txt", &again).await).0,
+        "304"
+    );
 }
 
 #[tokio::test]
 async fn a_request_without_a_file_reaches_the_upstream_with_its_body() {
     let routes = "{ name = 'files', match.file = { root = ROOT, try_files = ['{path}'] }, files.root = ROOT }, { name = 'rest' }";
     let (proxy, _folder) = serving(routes).await;
-    assert_eq!(status_and_body(&ask(proxy.own, &get("/app.js")).await), ("200", "plain"));
-    let answer =
-        ask(proxy.own, "POST /out HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi")
-            .await;
-    assert!(answer.contains("one\nPOST /out ") && answer.ends_with("hi"), "{answer}");
+    assert_eq!(
+        status_and_body(&ask(proxy.own, &get("/app.js")).await),
+        ("200", "plain")
+    );
+    let answer = ask(
+        proxy.own,
+        "POST /out HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi",
+    )
+    .await;
+    assert!(
+        answer.contains("one\nPOST /out ") && answer.ends_with("hi"),
+        "{answer}"
+    );
 }
 
 /// Begins the download of the large file, calls `meanwhile`, and returns the number of bytes that arrive.
 async fn download(proxy: &TestProxy, meanwhile: impl FnOnce()) -> u64 {
     let mut stream = TcpStream::connect(proxy.floating).await.unwrap();
-    stream.write_all(get("/large.bin").as_bytes()).await.unwrap();
+    stream
+        .write_all(get("/large.bin").as_bytes())
+        .await
+        .unwrap();
     read_until(&mut stream, b"\r\n\r\n").await;
     meanwhile();
     let (mut buffer, mut count) = (vec![0; 1 << 16], 0);
-    while let Ok(read @ 1..) = tokio::time::timeout(SOON, stream.read(&mut buffer)).await.unwrap() {
+    while let Ok(read @ 1..) = tokio::time::timeout(SOON, stream.read(&mut buffer))
+        .await
+        .unwrap()
+    {
         count += read as u64;
     }
     count
@@ -185,27 +280,49 @@ async fn download(proxy: &TestProxy, meanwhile: impl FnOnce()) -> u64 {
 #[tokio::test]
 async fn a_download_ends_with_the_lease_or_with_its_file() {
     let (proxy, folder) = plain().await;
-    assert!(download(&proxy, || proxy.authority.holds.store(false, Ordering::Relaxed)).await < LARGE / 2);
+    assert!(
+        download(&proxy, || proxy
+            .authority
+            .holds
+            .store(false, Ordering::Relaxed))
+        .await
+            < LARGE / 2
+    );
     proxy.authority.holds.store(true, Ordering::Relaxed);
     assert!(
-        download(&proxy, || fs::write(folder.path().join("site/large.bin"), "").unwrap()).await < LARGE / 2
+        download(&proxy, || fs::write(
+            folder.path().join("site/large.bin"),
+            ""
+        )
+        .unwrap())
+        .await
+            < LARGE / 2
     );
     let log = proxy.access_log(2).await;
     assert!(
-        log.iter().any(|line| line["error"].as_str().is_some_and(|error| error.contains("shrank"))),
+        log.iter().any(|line| line["error"]
+            .as_str()
+            .is_some_and(|error| error.contains("shrank"))),
         "{log:?}"
     );
 }
 
 #[tokio::test]
 async fn files_are_served_by_http_2() {
-    let Some(mut curl) = crate::programs::curl() else { return };
+    let Some(mut curl) = crate::programs::curl() else {
+        return;
+    };
     let (mut proxy, _folder) = plain().await;
     let certificate = Certificate::new("meet", HOST);
     proxy.enable_tls(&[&certificate]).await;
     let url = format!("https://{}", proxy.floating);
     let output = curl
-        .args(["--http2", "--write-out", " %{http_version}", &format!("{url}/digits.txt")])
+        .args([
+            "--http2",
+            "--write-out",
+            " %{http_version}",
+            &format!("{url}/digits.txt"),
+        ])
         .output()
         .await
         .unwrap();
@@ -216,20 +333,32 @@ async fn files_are_served_by_http_2() {
 async fn a_file_that_not_all_users_may_read_is_not_served() {
     let (proxy, folder) = plain().await;
     for (mode, status) in [(0o600, "403"), (0o640, "403"), (0o644, "200")] {
-        fs::set_permissions(folder.path().join("site/digits.txt"), fs::Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(
+            folder.path().join("site/digits.txt"),
+            fs::Permissions::from_mode(mode),
+        )
+        .unwrap();
         for path in ["/digits.txt", "/in.txt"] {
             let response = ask(proxy.floating, &get(path)).await;
-            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{mode:o} {path}: {response}");
+            assert!(
+                response.starts_with(&format!("HTTP/1.1 {status}")),
+                "{mode:o} {path}: {response}"
+            );
         }
     }
 }
 
 #[tokio::test]
 async fn closed_directories_and_other_names_of_hidden_files_are_not_served() {
-    let (proxy, folder) = serving("{ name = 'a', files = { root = ROOT, hide = ['*.js', '.git'] } }").await;
+    let (proxy, folder) =
+        serving("{ name = 'a', files = { root = ROOT, hide = ['*.js', '.git'] } }").await;
     let site = folder.path().join("site");
     fs::set_permissions(site.join("private"), fs::Permissions::from_mode(0o700)).unwrap();
-    for (link, target) in [("git", ".git"), ("loop", "loop"), ("a.txt", "private/a.txt")] {
+    for (link, target) in [
+        ("git", ".git"),
+        ("loop", "loop"),
+        ("a.txt", "private/a.txt"),
+    ] {
         symlink(target, site.join(link)).unwrap();
     }
     for (path, status) in [
@@ -239,23 +368,37 @@ async fn closed_directories_and_other_names_of_hidden_files_are_not_served() {
         ("/git/config", "404"),
         ("/loop", "404"),
     ] {
-        assert_eq!(status_and_body(&ask(proxy.own, &get(path)).await).0, status, "{path}");
+        assert_eq!(
+            status_and_body(&ask(proxy.own, &get(path)).await).0,
+            status,
+            "{path}"
+        );
     }
 }
 
 #[tokio::test]
 async fn the_access_log_and_its_copies_are_never_served() {
-    let (proxy, _folder) =
-        serving(&format!("{{ name = 'a', files.root = '{}' }}", std::env::temp_dir().display())).await;
-    let copy =
-        tempfile::NamedTempFile::with_prefix(format!("{}.", proxy.log.path().file_name().unwrap().display()))
-            .unwrap();
-    for (file, status) in
-        [(&proxy.log, "403"), (&copy, "403"), (&tempfile::NamedTempFile::new().unwrap(), "200")]
-    {
+    let (proxy, _folder) = serving(&format!(
+        "{{ name = 'a', files.root = '{}' }}",
+        std::env::temp_dir().display()
+    ))
+    .await;
+    let copy = tempfile::NamedTempFile::with_prefix(format!(
+        "{}.",
+        proxy.log.path().file_name().unwrap().display()
+    ))
+    .unwrap();
+    for (file, status) in [
+        (&proxy.log, "403"),
+        (&copy, "403"),
+        (&tempfile::NamedTempFile::new().unwrap(), "200"),
+    ] {
         fs::set_permissions(file, fs::Permissions::from_mode(0o644)).unwrap();
         let path = format!("/{}", file.path().file_name().unwrap().display());
-        assert_eq!(status_and_body(&ask(proxy.own, &get(&path)).await).0, status);
+        assert_eq!(
+            status_and_body(&ask(proxy.own, &get(&path)).await).0,
+            status
+        );
     }
 }
 
@@ -264,7 +407,10 @@ async fn odd_times_and_ranges_get_the_whole_file() {
     let (proxy, folder) = plain().await;
     let site = folder.path().join("site");
     fs::write(site.join("empty"), "").unwrap();
-    fs::File::open(site.join("app.js")).unwrap().set_modified(std::time::UNIX_EPOCH - SOON).unwrap();
+    fs::File::open(site.join("app.js"))
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH - SOON)
+        .unwrap();
     for (path, range, wanted) in [
         ("/app.js", "0-0", ("200", "plain")),
         ("/digits.txt", "-999", ("206", "0123456789")),

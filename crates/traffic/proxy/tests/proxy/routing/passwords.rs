@@ -16,7 +16,10 @@ async fn only_the_right_password_opens_a_path_in_any_spelling() {
     ))
     .await;
     let refused = ask(proxy.own, &get("/private/a.txt")).await;
-    assert_eq!(header(&refused, "www-authenticate"), ["Basic realm=\"restricted\""]);
+    assert_eq!(
+        header(&refused, "www-authenticate"),
+        ["Basic realm=\"restricted\""]
+    );
     for (path, login, status) in [
         ("/private/a.txt", "anna:U*V", "401"),
         ("/private/a.txt", "ben:U*U", "401"),
@@ -29,7 +32,10 @@ async fn only_the_right_password_opens_a_path_in_any_spelling() {
         ("/private;a/keys%5Cb", "anna:U*U", "403"),
         ("/digits.txt", "", "200"),
     ] {
-        let lines = format!("Authorization: Basic {}\r\nHost", BASE64_STANDARD.encode(login));
+        let lines = format!(
+            "Authorization: Basic {}\r\nHost",
+            BASE64_STANDARD.encode(login)
+        );
         assert_eq!(
             &ask(proxy.own, &get(path).replace("Host", &lines)).await[9..12],
             status,
@@ -42,5 +48,8 @@ async fn only_the_right_password_opens_a_path_in_any_spelling() {
 async fn probes_need_no_password_also_on_a_closed_host() {
     let (proxy, _folder) = serving("{ name = 'closed', respond.status = 403 }").await;
     assert_eq!(&ask(proxy.own, &get("/")).await[9..12], "403");
-    assert_eq!(&ask(proxy.own, &get("/.well-known/twinsite")).await[9..12], "200");
+    assert_eq!(
+        &ask(proxy.own, &get("/.well-known/twinsite")).await[9..12],
+        "200"
+    );
 }

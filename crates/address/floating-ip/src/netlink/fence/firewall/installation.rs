@@ -5,7 +5,9 @@ use super::removal::note_installation;
 use crate::netlink::fence::placement::Placement;
 use crate::netlink::fence::rule_label::RuleLabel;
 use crate::netlink::fence::rule_set::{Installation, RuleSet};
-use crate::netlink::fence::rules::{Chain, DEADLINE, HookPoint, Table, UNBLOCKED_SET, is_base_chain};
+use crate::netlink::fence::rules::{
+    Chain, DEADLINE, HookPoint, Table, UNBLOCKED_SET, is_base_chain,
+};
 use crate::netlink::kernel::nftables::{self, Change};
 use crate::netlink::kernel::socket::is_errno;
 use netlink_packet_core::NLM_F_CREATE;
@@ -23,15 +25,20 @@ const NF_ARP_OUT: u32 = 1;
 /// Ahead of other filters, so that they never see packets of a blocked address (`NF_IP_PRI_RAW`).
 const PRIORITY: i32 = -300;
 /// The families in which this program may have tables.
-pub(super) const FAMILIES: [NetfilterProtoFamily; 3] =
-    [NetfilterProtoFamily::Inet, NetfilterProtoFamily::NetDev, NetfilterProtoFamily::ARP];
+pub(super) const FAMILIES: [NetfilterProtoFamily; 3] = [
+    NetfilterProtoFamily::Inet,
+    NetfilterProtoFamily::NetDev,
+    NetfilterProtoFamily::ARP,
+];
 
 impl Firewall {
     /// Recreates the rules in the blocked state.
     pub(in crate::netlink) fn rebuild(&mut self) -> io::Result<()> {
         match self.make(true) {
             // The kernel is older than Linux 5.16, or built without the egress hook.
-            Err(error) if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) => {
+            Err(error)
+                if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) =>
+            {
                 self.make(false)?;
             }
             made => made?,
@@ -66,7 +73,15 @@ impl Firewall {
         note_installation(&self.name, self.address);
         rule_set.deadlines.remove(&self.key);
         let (interface, is_shared) = (self.interface.clone(), self.placement.is_shared());
-        rule_set.record(&self.name, Installation { address: self.address, interface, has_egress, is_shared });
+        rule_set.record(
+            &self.name,
+            Installation {
+                address: self.address,
+                interface,
+                has_egress,
+                is_shared,
+            },
+        );
         self.remove_replaced(&mut rule_set)
     }
 
@@ -77,25 +92,44 @@ impl Firewall {
         table: &Table,
     ) -> io::Result<Option<Vec<RuleLabel>>> {
         let name = self.placement.table(table.family);
-        if !self.placement.is_shared() || nftables::is_dormant(&mut rule_set.line, table.family, name)? {
+        if !self.placement.is_shared()
+            || nftables::is_dormant(&mut rule_set.line, table.family, name)?
+        {
             return Ok(None);
         }
         let rules = nftables::labels(&mut rule_set.line, table.family, name)?;
         let is_intact = |chain: &Chain| {
-            let mut of_chain = rules.iter().filter(|rule| rule.chain == chain.name).peekable();
+            let mut of_chain = rules
+                .iter()
+                .filter(|rule| rule.chain == chain.name)
+                .peekable();
             of_chain.peek().is_some() && of_chain.all(|rule| rule.gated_address().is_some())
         };
-        Ok(table.chains.iter().filter(|chain| chain.seen.is_some()).all(is_intact).then_some(rules))
+        Ok(table
+            .chains
+            .iter()
+            .filter(|chain| chain.seen.is_some())
+            .all(is_intact)
+            .then_some(rules))
     }
 
     /// Returns the changes for a new table with an empty set and empty chains.
     fn replace_table(&self, table: &Table) -> Vec<Change> {
         let name = || nftables::named(self.placement.table(table.family));
-        let create = || (table.family, NfTablesMessage::NewTable(name()), NLM_F_CREATE);
+        let create = || {
+            (
+                table.family,
+                NfTablesMessage::NewTable(name()),
+                NLM_F_CREATE,
+            )
+        };
         // Create the table first, so that deleting it cannot fail.
         let delete = (table.family, NfTablesMessage::DeleteTable(name()), 0);
         let chains = table.chains.iter().map(|chain| self.chain(table, chain));
-        [create(), delete, create(), self.set(table)].into_iter().chain(chains).collect()
+        [create(), delete, create(), self.set(table)]
+            .into_iter()
+            .chain(chains)
+            .collect()
     }
 
     /// Returns the changes for an empty set and empty chains in a shared table. They keep the other addresses.
@@ -115,7 +149,11 @@ impl Firewall {
             let shared = Placement::shared(self.address, &self.interface);
             for family in FAMILIES {
                 let rules = nftables::labels(&mut rule_set.line, family, shared.table(family))?;
-                nftables::commit(&mut rule_set.line, None, leave_base_chains(family, &rules, self.address))?;
+                nftables::commit(
+                    &mut rule_set.line,
+                    None,
+                    leave_base_chains(family, &rules, self.address),
+                )?;
                 // The name may have been used for an address of the other family, or on another kernel.
                 if self.tables.iter().all(|table| table.family != family) {
                     remove_table(rule_set, family, &self.name)?;
@@ -123,7 +161,9 @@ impl Firewall {
             }
         }
         for name in rule_set.replaced_tables(&self.name, self.address) {
-            FAMILIES.into_iter().try_for_each(|family| remove_table(rule_set, family, &name))?;
+            FAMILIES
+                .into_iter()
+                .try_for_each(|family| remove_table(rule_set, family, &name))?;
             rule_set.forget(&name);
         }
         Ok(())
@@ -131,7 +171,10 @@ impl Firewall {
 
     /// Whether the kernel has a set of this address, and thus rules that can be unblocked.
     pub(super) fn exists(&self) -> io::Result<bool> {
-        let (line, set) = (&mut self.rule_set.lock().line, self.placement.object(UNBLOCKED_SET));
+        let (line, set) = (
+            &mut self.rule_set.lock().line,
+            self.placement.object(UNBLOCKED_SET),
+        );
         for table in &*self.tables {
             if nftables::has_set(line, table.family, self.placement.table(table.family), &set)? {
                 return Ok(true);
@@ -142,10 +185,16 @@ impl Firewall {
 
     /// Whether the tables contain exactly the expected rules, in order, apart from the rules of other addresses.
     pub(in crate::netlink) fn is_complete(&self) -> io::Result<bool> {
-        let (line, deadline) = (&mut self.rule_set.lock().line, self.placement.object(DEADLINE));
+        let (line, deadline) = (
+            &mut self.rule_set.lock().line,
+            self.placement.object(DEADLINE),
+        );
         let is_of_another = |rule: &RuleLabel| {
             if is_base_chain(&rule.chain) {
-                self.placement.is_shared() && rule.gated_address().is_some_and(|other| other != self.address)
+                self.placement.is_shared()
+                    && rule
+                        .gated_address()
+                        .is_some_and(|other| other != self.address)
             } else {
                 !self.placement.owns_chain(&rule.chain)
             }
@@ -179,7 +228,11 @@ impl Firewall {
             SetAttribute::KeyLen(length),
             SetAttribute::Id(1),
         ];
-        (table.family, NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE)
+        (
+            table.family,
+            NfTablesMessage::NewSet(SetMessage { attributes }),
+            NLM_F_CREATE,
+        )
     }
 
     fn chain(&self, table: &Table, chain: &Chain) -> Change {
@@ -193,14 +246,21 @@ impl Firewall {
                 HookPoint::Output => vec![Hook::Number(InetHookNumber::LocalOut.into())],
                 HookPoint::ArpOutput => vec![Hook::Number(HookNumber::Other(NF_ARP_OUT))],
                 HookPoint::Egress(interface) => {
-                    vec![Hook::Number(DevHookNumber::Egress.into()), Hook::NetDeviceName(interface.clone())]
+                    vec![
+                        Hook::Number(DevHookNumber::Egress.into()),
+                        Hook::NetDeviceName(interface.clone()),
+                    ]
                 }
             };
             hook.push(Hook::Priority(PRIORITY.cast_unsigned()));
             attributes.push(ChainAttribute::Hook(hook));
             attributes.push(ChainAttribute::Type("filter".to_owned()));
         }
-        (table.family, NfTablesMessage::NewChain(ChainMessage { attributes }), NLM_F_CREATE)
+        (
+            table.family,
+            NfTablesMessage::NewChain(ChainMessage { attributes }),
+            NLM_F_CREATE,
+        )
     }
 }
 
@@ -216,12 +276,24 @@ pub(super) fn leave_base_chains(
             RuleAttribute::Chain(rule.chain.clone()),
             RuleAttribute::Handle(rule.handle),
         ];
-        (family, NfTablesMessage::DeleteRule(RuleMessage { attributes }), 0)
+        (
+            family,
+            NfTablesMessage::DeleteRule(RuleMessage { attributes }),
+            0,
+        )
     };
-    rules.iter().filter(|rule| rule.gated_address() == Some(address)).map(delete).collect()
+    rules
+        .iter()
+        .filter(|rule| rule.gated_address() == Some(address))
+        .map(delete)
+        .collect()
 }
 
-fn remove_table(rule_set: &mut RuleSet, family: NetfilterProtoFamily, name: &str) -> io::Result<()> {
+fn remove_table(
+    rule_set: &mut RuleSet,
+    family: NetfilterProtoFamily,
+    name: &str,
+) -> io::Result<()> {
     let delete = NfTablesMessage::DeleteTable(nftables::named(name));
     match nftables::commit(&mut rule_set.line, None, vec![(family, delete, 0)]) {
         Err(error) if !is_errno(&error, Errno::NOENT) => Err(error),

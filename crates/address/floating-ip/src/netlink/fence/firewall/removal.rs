@@ -12,7 +12,8 @@ use crate::netlink::kernel::nftables::{self, Change};
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno, network_namespace};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetMessage,
+    ChainAttribute, ChainMessage, NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute,
+    SetMessage,
 };
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -22,8 +23,13 @@ use std::net::IpAddr;
 use twinsite_model::FloatingIpName;
 
 /// The errors of a process without `CAP_NET_ADMIN` and of a kernel without nftables. Neither can have created rules.
-const NO_ACCESS: [Errno; 5] =
-    [Errno::PERM, Errno::ACCESS, Errno::OPNOTSUPP, Errno::AFNOSUPPORT, Errno::PROTONOSUPPORT];
+const NO_ACCESS: [Errno; 5] = [
+    Errno::PERM,
+    Errno::ACCESS,
+    Errno::OPNOTSUPP,
+    Errno::AFNOSUPPORT,
+    Errno::PROTONOSUPPORT,
+];
 
 /// The rules that this process has created, by network namespace. Its readers must not take the lock of the rule set,
 /// which a refresh of the windows needs.
@@ -31,8 +37,12 @@ static INSTALLED: Mutex<BTreeSet<(u64, FloatingIpName, IpAddr)>> = Mutex::new(BT
 
 /// Notes new rules under the name of their own tables.
 pub(super) fn note_installation(table: &str, address: IpAddr) {
-    let name = table.strip_prefix(OWN_PREFIX).and_then(|name| name.parse().ok());
-    INSTALLED.lock().extend(name.map(|name| (network_namespace(), name, address)));
+    let name = table
+        .strip_prefix(OWN_PREFIX)
+        .and_then(|name| name.parse().ok());
+    INSTALLED
+        .lock()
+        .extend(name.map(|name| (network_namespace(), name, address)));
 }
 
 /// Returns the floating IPs for which this process has created rules, and has not removed them.
@@ -75,7 +85,9 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
         rule_set.commit(changes)?;
     }
     rule_set.forget_address(&own, address);
-    INSTALLED.lock().remove(&(network_namespace(), name.clone(), address));
+    INSTALLED
+        .lock()
+        .remove(&(network_namespace(), name.clone(), address));
     drop(rule_set);
     if has_rules {
         tracing::info!(ip = %name, %address, "rules of a former floating IP removed");
@@ -92,7 +104,10 @@ fn removals(
 ) -> io::Result<Vec<Change>> {
     let (shared, mut changes) = (Placement::shared(address, ""), Vec::new());
     let is_candidate = |table: &&String| *table == own || shared.is_table_on_any_interface(table);
-    for table in nftables::table_names(line, family)?.iter().filter(is_candidate) {
+    for table in nftables::table_names(line, family)?
+        .iter()
+        .filter(is_candidate)
+    {
         let rules = nftables::labels(line, family, table)?;
         let is_entry = |rule: &RuleLabel| rule.gated_address() == Some(address);
         let is_of_address = |rule: &RuleLabel| is_entry(rule) || shared.owns_chain(&rule.chain);
@@ -101,11 +116,18 @@ fn removals(
             continue;
         }
         if table == own || rules.iter().all(is_of_address) {
-            changes.push((family, NfTablesMessage::DeleteTable(nftables::named(table)), 0));
+            changes.push((
+                family,
+                NfTablesMessage::DeleteTable(nftables::named(table)),
+                0,
+            ));
         } else {
             changes.extend(leave_base_chains(family, &rules, address));
-            changes
-                .extend(delete_objects(table, &shared, &rules).into_iter().map(|change| (family, change, 0)));
+            changes.extend(
+                delete_objects(table, &shared, &rules)
+                    .into_iter()
+                    .map(|change| (family, change, 0)),
+            );
         }
     }
     Ok(changes)
@@ -120,15 +142,28 @@ fn delete_objects(table: &str, shared: &Placement, rules: &[RuleLabel]) -> Vec<N
     }
     chains.insert(shared.object(DEADLINE)); // empty while the address is blocked
     let flush = |chain: &String| {
-        let attributes = vec![RuleAttribute::Table(table.to_owned()), RuleAttribute::Chain(chain.clone())];
+        let attributes = vec![
+            RuleAttribute::Table(table.to_owned()),
+            RuleAttribute::Chain(chain.clone()),
+        ];
         NfTablesMessage::DeleteRule(RuleMessage { attributes })
     };
     let delete = |chain: &String| {
-        let attributes = vec![ChainAttribute::Table(table.to_owned()), ChainAttribute::Name(chain.clone())];
+        let attributes = vec![
+            ChainAttribute::Table(table.to_owned()),
+            ChainAttribute::Name(chain.clone()),
+        ];
         NfTablesMessage::DeleteChain(ChainMessage { attributes })
     };
-    let attributes =
-        vec![SetAttribute::Table(table.to_owned()), SetAttribute::Name(shared.object(UNBLOCKED_SET))];
+    let attributes = vec![
+        SetAttribute::Table(table.to_owned()),
+        SetAttribute::Name(shared.object(UNBLOCKED_SET)),
+    ];
     let set = NfTablesMessage::DeleteSet(SetMessage { attributes });
-    chains.iter().map(flush).chain(chains.iter().map(delete)).chain([set]).collect()
+    chains
+        .iter()
+        .map(flush)
+        .chain(chains.iter().map(delete))
+        .chain([set])
+        .collect()
 }

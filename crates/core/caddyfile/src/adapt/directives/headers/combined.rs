@@ -3,12 +3,19 @@
 use super::{HeaderChanges, HeaderOp};
 use crate::adapt::diagnostics::Diagnostics;
 use std::collections::BTreeMap;
-use twinsite_model::spec::{HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, Template, Variable};
+use twinsite_model::spec::{
+    HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, Template, Variable,
+};
 
 /// Headers of which a response may have several. A client heeds all their values.
 const LISTS: [&str; 4] = ["content-security-policy", "link", "set-cookie", "vary"];
 /// Headers that are harmful on the proxy's own error.
-const OF_CONTENT: [&str; 4] = ["cache-control", "content-encoding", "content-type", "expires"];
+const OF_CONTENT: [&str; 4] = [
+    "cache-control",
+    "content-encoding",
+    "content-type",
+    "expires",
+];
 
 /// Returns response header edits in Caddy's order: immediate edits from the outside in, then deferred edits
 /// from the inside out.
@@ -16,7 +23,9 @@ pub(crate) fn in_response_order<'c>(
     changes: impl DoubleEndedIterator<Item = &'c HeaderChanges> + Clone,
 ) -> Vec<&'c HeaderChanges> {
     let at_once = changes.clone().filter(|changes| !changes.is_deferred);
-    at_once.chain(changes.rev().filter(|changes| changes.is_deferred)).collect()
+    at_once
+        .chain(changes.rev().filter(|changes| changes.is_deferred))
+        .collect()
 }
 
 /// The net effect on one header: whether the incoming value is kept, and the added values.
@@ -35,14 +44,22 @@ pub(crate) fn combine<'c>(
     let mut outcomes: BTreeMap<&HeaderName, Outcome<'c>> = BTreeMap::new();
     let mut defaults = BTreeMap::new();
     let mut last = None;
-    let untouched = || Outcome { is_kept: true, ..Outcome::default() };
+    let untouched = || Outcome {
+        is_kept: true,
+        ..Outcome::default()
+    };
     for one in changes {
         last = Some(&one.place);
         for (name, what) in &one.list {
             let outcome = outcomes.entry(name).or_insert_with(untouched);
             match what {
                 HeaderOp::Add(value) => outcome.values.push(value),
-                HeaderOp::Set(value) => *outcome = Outcome { values: vec![value], ..Outcome::default() },
+                HeaderOp::Set(value) => {
+                    *outcome = Outcome {
+                        values: vec![value],
+                        ..Outcome::default()
+                    }
+                }
                 HeaderOp::LeftToTwinsite => *outcome = untouched(),
                 HeaderOp::Remove => {
                     *outcome = Outcome::default();
@@ -51,18 +68,30 @@ pub(crate) fn combine<'c>(
                         defaults.remove(name);
                     }
                 }
-                HeaderOp::Replace(find, replacement) => outcome.replacements.push((find, replacement)),
+                HeaderOp::Replace(find, replacement) => {
+                    outcome.replacements.push((find, replacement))
+                }
                 HeaderOp::Default(value) => drop(defaults.insert(name.clone(), value.clone())),
             }
         }
     }
-    let mut edits = HeaderEdits { default: defaults, ..HeaderEdits::default() };
+    let mut edits = HeaderEdits {
+        default: defaults,
+        ..HeaderEdits::default()
+    };
     for (name, outcome) in outcomes {
-        edits.replace.extend(outcome.replacements.into_iter().map(|(regex, replace)| HeaderReplacement {
-            name: name.clone(),
-            regex: regex.clone(),
-            replace: replace.clone(),
-        }));
+        edits
+            .replace
+            .extend(
+                outcome
+                    .replacements
+                    .into_iter()
+                    .map(|(regex, replace)| HeaderReplacement {
+                        name: name.clone(),
+                        regex: regex.clone(),
+                        replace: replace.clone(),
+                    }),
+            );
         match (outcome.is_kept, outcome.values.as_slice()) {
             (true, []) => {}
             (true, [value]) => {
@@ -97,7 +126,8 @@ pub(crate) fn combine_with_upstream(
     notes: &mut Diagnostics,
 ) -> Option<HeaderEdits> {
     let sets_content = |(name, what): &&(HeaderName, HeaderOp)| {
-        OF_CONTENT.contains(&name.as_str()) && !matches!(what, HeaderOp::Remove | HeaderOp::Replace(..))
+        OF_CONTENT.contains(&name.as_str())
+            && !matches!(what, HeaderOp::Remove | HeaderOp::Replace(..))
     };
     if let Some((name, _)) = down.list.iter().find(sets_content) {
         let what = format!(
@@ -133,8 +163,9 @@ pub(crate) fn combine_for_upstream<'c>(
         check_placeholders(one, &changes[..index], notes);
         let is_forwarding =
             |name: &&&str| index + 1 < changes.len() && one.changes(name) && !up.changes(name);
-        if let Some(name) =
-            ["x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"].iter().find(is_forwarding)
+        if let Some(name) = ["x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"]
+            .iter()
+            .find(is_forwarding)
         {
             let what = format!(
                 "twinsite sends this `{name}` to the upstream; Caddy's `reverse_proxy` overwrites it"
@@ -144,9 +175,14 @@ pub(crate) fn combine_for_upstream<'c>(
     }
     let mut edits = combine(changes.iter().copied(), notes)?;
     // Caddy sends no `X-Real-IP`, so the removal of `X-Forwarded-For` hides the client.
-    let hides_client = edits.remove.iter().any(|name| name.as_str() == "x-forwarded-for");
+    let hides_client = edits
+        .remove
+        .iter()
+        .any(|name| name.as_str() == "x-forwarded-for");
     if hides_client && !changes.iter().any(|one| one.changes("x-real-ip")) {
-        edits.remove.extend(HeaderName::try_from("x-real-ip".to_owned()));
+        edits
+            .remove
+            .extend(HeaderName::try_from("x-real-ip".to_owned()));
     }
     Some(edits)
 }
@@ -165,7 +201,11 @@ fn check_placeholders(one: &HeaderChanges, earlier: &[&HeaderChanges], notes: &m
                 "`{{header.{name}}}` would show the client's value, although line {} changes that header",
                 edit.place.line
             );
-            notes.error::<()>(&one.place, what, "write the value itself in place of the placeholder");
+            notes.error::<()>(
+                &one.place,
+                what,
+                "write the value itself in place of the placeholder",
+            );
         }
     }
 }

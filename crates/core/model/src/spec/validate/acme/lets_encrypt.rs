@@ -20,7 +20,9 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
     if authorities.is_empty() {
         return;
     }
-    let mut profiles = authorities.iter().filter_map(|authority| authority.profile.as_deref());
+    let mut profiles = authorities
+        .iter()
+        .filter_map(|authority| authority.profile.as_deref());
     let small_profile = profiles.find(|profile| SMALL_PROFILES.contains(profile));
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
@@ -33,15 +35,22 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
             findings.add(&key, problem, "split the certificate, or remove `profile`");
         }
         for host in &hosts {
-            let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-            if let Some(wildcard) = wildcard.filter(|wildcard| wildcard != host && hosts.contains(wildcard)) {
+            let wildcard = host
+                .split_once('.')
+                .map(|(_, parent)| format!("*.{parent}"));
+            if let Some(wildcard) =
+                wildcard.filter(|wildcard| wildcard != host && hosts.contains(wildcard))
+            {
                 let problem = format!("Let's Encrypt rejects `{host}` beside `{wildcard}`");
                 findings.add(&key, problem, "remove the name, which the wildcard covers");
             }
         }
     }
     // The staging service has higher limits.
-    if authorities.iter().any(|authority| authority.directory == LETS_ENCRYPT) {
+    if authorities
+        .iter()
+        .any(|authority| authority.directory == LETS_ENCRYPT)
+    {
         warn_of_weekly_limit(certificates, findings);
     }
 }
@@ -53,7 +62,10 @@ fn warn_of_weekly_limit(certificates: &BTreeSet<HostNames>, findings: &mut Findi
             *counts.entry(domain).or_default() += 1;
         }
     }
-    for (domain, count) in counts.into_iter().filter(|(_, count)| *count > DOMAIN_CERTIFICATES_MAX) {
+    for (domain, count) in counts
+        .into_iter()
+        .filter(|(_, count)| *count > DOMAIN_CERTIFICATES_MAX)
+    {
         findings.add(
             "acme",
             format!(
@@ -68,7 +80,12 @@ fn warn_of_weekly_limit(certificates: &BTreeSet<HostNames>, findings: &mut Findi
 fn registered_domain(host: &str) -> &str {
     let mut labels = host.rsplit('.');
     let is_country = labels.next().is_some_and(|label| label.len() == 2);
-    let has_second_level = is_country && labels.next().is_some_and(|label| SECOND_LEVELS.contains(&label));
-    let dot = host.rmatch_indices('.').nth(1 + usize::from(has_second_level));
+    let has_second_level = is_country
+        && labels
+            .next()
+            .is_some_and(|label| SECOND_LEVELS.contains(&label));
+    let dot = host
+        .rmatch_indices('.')
+        .nth(1 + usize::from(has_second_level));
     dot.map_or(host, |(at, _)| &host[at + 1..])
 }

@@ -24,7 +24,11 @@ pub(super) struct Findings {
 }
 
 /// Measures the link to a node that has already responded.
-pub(super) async fn check_link(peers: &PeerClient, node: NodeId, round_trip_max: Duration) -> Findings {
+pub(super) async fn check_link(
+    peers: &PeerClient,
+    node: NodeId,
+    round_trip_max: Duration,
+) -> Findings {
     let mut quickest: Option<(PingResult, WallTime)> = None;
     for _ in 0..ECHOES {
         if let Ok(echo) = peers.echo(node, 0, TIMEOUT).await
@@ -34,11 +38,18 @@ pub(super) async fn check_link(peers: &PeerClient, node: NodeId, round_trip_max:
         }
     }
     let large_pass = peers.echo(node, LARGE, TIMEOUT).await.is_ok();
-    quickest.map(|(echo, now)| evaluate(echo, now, large_pass, round_trip_max)).unwrap_or_default()
+    quickest
+        .map(|(echo, now)| evaluate(echo, now, large_pass, round_trip_max))
+        .unwrap_or_default()
 }
 
 /// Evaluates the measurements. `now` is this host's clock when the response arrived.
-fn evaluate(echo: PingResult, now: WallTime, large_pass: bool, round_trip_max: Duration) -> Findings {
+fn evaluate(
+    echo: PingResult,
+    now: WallTime,
+    large_pass: bool,
+    round_trip_max: Duration,
+) -> Findings {
     let mut found = Findings::default();
     if echo.took >= round_trip_max {
         found.problems.push(format!(
@@ -51,7 +62,10 @@ fn evaluate(echo: PingResult, now: WallTime, large_pass: bool, round_trip_max: D
         found.problems.push(LARGE_PACKETS_LOST.to_owned());
     }
     // Assume that the peer read its clock halfway through the round trip.
-    let here = WallTime(now.0.saturating_sub(u64::try_from(echo.took.as_millis()).unwrap_or(u64::MAX) / 2));
+    let here = WallTime(
+        now.0
+            .saturating_sub(u64::try_from(echo.took.as_millis()).unwrap_or(u64::MAX) / 2),
+    );
     if let Some(there) = echo.clock {
         let (differ, word) = match there.since(here) {
             Duration::ZERO => (here.since(there), "behind"),
@@ -85,8 +99,15 @@ mod tests {
     #[test]
     fn a_good_link_has_no_findings() {
         assert_eq!(evaluate(echo(12, -6), NOW, true, MAX), Findings::default());
-        let silent = PingResult { clock: None, ..echo(12, 0) };
-        assert_eq!(evaluate(silent, NOW, true, MAX), Findings::default(), "an older program has no clock");
+        let silent = PingResult {
+            clock: None,
+            ..echo(12, 0)
+        };
+        assert_eq!(
+            evaluate(silent, NOW, true, MAX),
+            Findings::default(),
+            "an older program has no clock"
+        );
     }
 
     #[test]

@@ -11,7 +11,8 @@ const MARK: &str = "x-secret";
 /// Length from which a secret is also masked in logs and reports. A shorter one would hide ordinary words and numbers.
 const SEARCHED_BYTES_MIN: usize = 8;
 /// Replaces a document in which the secrets cannot be found.
-const LEFT_OUT: &str = "left out, because it has a syntax error and may hold secrets; see check.txt\n";
+const LEFT_OUT: &str =
+    "left out, because it has a syntax error and may hold secrets; see check.txt\n";
 
 /// The secret values of the documents that were masked so far.
 #[derive(Default)]
@@ -20,15 +21,23 @@ pub(super) struct Secrets(BTreeSet<String>);
 impl Secrets {
     /// Returns a configuration without its secrets, and without its comments, which may hold former ones.
     pub(super) fn mask_toml(&mut self, text: &str, schema: &Value) -> String {
-        let Ok(mut document) = toml::from_str::<Value>(text) else { return LEFT_OUT.to_owned() };
+        let Ok(mut document) = toml::from_str::<Value>(text) else {
+            return LEFT_OUT.to_owned();
+        };
         self.mask(&mut document, schema, schema, schema);
         toml::to_string(&document).unwrap_or_else(|_| LEFT_OUT.to_owned())
     }
 
     /// Returns the output of `spec history --json` without the secrets of its specifications.
     pub(super) fn mask_history(&mut self, text: &str, schema: &Value) -> String {
-        let Ok(mut history) = serde_json::from_str::<Value>(text) else { return String::new() };
-        let earlier = history.get_mut("earlier").and_then(Value::as_array_mut).into_iter().flatten();
+        let Ok(mut history) = serde_json::from_str::<Value>(text) else {
+            return String::new();
+        };
+        let earlier = history
+            .get_mut("earlier")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten();
         for spec in earlier.filter_map(|earlier| earlier.get_mut("spec")) {
             self.mask(spec, schema, schema, schema);
         }
@@ -41,7 +50,9 @@ impl Secrets {
         // One secret may contain another.
         known.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         without_passwords(
-            &known.into_iter().fold(text.to_owned(), |text, secret| without_word(&text, secret)),
+            &known
+                .into_iter()
+                .fold(text.to_owned(), |text, secret| without_word(&text, secret)),
         )
     }
 
@@ -49,7 +60,11 @@ impl Secrets {
     fn mask(&mut self, value: &mut Value, schema: &Value, outer: &Value, root: &Value) {
         let resolved = resolve(schema, root);
         // The tables of `not` and `all` have the keys of the table around them.
-        let resolved = if resolved["additionalProperties"] == true { outer } else { resolved };
+        let resolved = if resolved["additionalProperties"] == true {
+            outer
+        } else {
+            resolved
+        };
         match (schema[MARK].as_str(), value) {
             (Some("query"), Value::String(text)) => {
                 if let Some((path, query)) = text.clone().split_once('?') {
@@ -89,7 +104,8 @@ impl Secrets {
     fn remember(&mut self, secret: &str) {
         if secret.len() >= SEARCHED_BYTES_MIN {
             let in_json = Value::from(secret).to_string();
-            self.0.extend([secret.to_owned(), in_json[1..in_json.len() - 1].to_owned()]);
+            self.0
+                .extend([secret.to_owned(), in_json[1..in_json.len() - 1].to_owned()]);
         }
     }
 }
@@ -97,14 +113,20 @@ impl Secrets {
 /// Follows a reference, also that of an optional table.
 fn resolve<'a>(schema: &'a Value, root: &'a Value) -> &'a Value {
     let schema = schema["anyOf"].get(0).unwrap_or(schema);
-    schema["$ref"].as_str().and_then(|pointer| root.pointer(pointer.strip_prefix('#')?)).unwrap_or(schema)
+    schema["$ref"]
+        .as_str()
+        .and_then(|pointer| root.pointer(pointer.strip_prefix('#')?))
+        .unwrap_or(schema)
 }
 
 /// Returns the schema of a key in a table, also in one whose keys the operator chooses.
 fn key_schema<'a>(table: &'a Value, name: &str) -> Option<&'a Value> {
     let by_pattern = || table["patternProperties"].as_object()?.values().next();
     let any = || Some(&table["additionalProperties"]).filter(|schema| schema.is_object());
-    table["properties"].get(name).or_else(by_pattern).or_else(any)
+    table["properties"]
+        .get(name)
+        .or_else(by_pattern)
+        .or_else(any)
 }
 
 /// Masks a text, except within a longer name such as that of a metric.
@@ -126,7 +148,9 @@ fn without_passwords(text: &str) -> String {
     while let Some((before, after)) = rest.split_once("://") {
         clean += before;
         clean += "://";
-        let end = after.find(|c: char| c.is_whitespace() || "/\"<>".contains(c)).unwrap_or(after.len());
+        let end = after
+            .find(|c: char| c.is_whitespace() || "/\"<>".contains(c))
+            .unwrap_or(after.len());
         let host = after[..end].rfind('@').map_or(0, |at| at + 1);
         if host > 0 {
             clean += "***@";

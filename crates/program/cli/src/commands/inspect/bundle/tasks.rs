@@ -10,22 +10,34 @@ pub(super) async fn text(data: &Path, timeout: Duration) -> String {
     match tokio::time::timeout(timeout, task_table(data)).await {
         Ok(Ok(tasks)) => table(&tasks),
         Ok(Err(error)) => {
-            format!("the node is not running, not ready yet, or too old to list its tasks: {error}\n")
+            format!(
+                "the node is not running, not ready yet, or too old to list its tasks: {error}\n"
+            )
         }
         Err(_) => format!("the node did not respond within {timeout:?}\n"),
     }
 }
 
 fn table(tasks: &[TaskStatus]) -> String {
-    let width = tasks.iter().map(|task| task.name.len()).max().unwrap_or_default();
+    let width = tasks
+        .iter()
+        .map(|task| task.name.len())
+        .max()
+        .unwrap_or_default();
     let mut text = format!("{:width$}  VITAL  {:14}  STATE\n", "TASK", "LAST SUCCESS");
     for task in tasks {
         let vital = if task.is_vital { "yes" } else { "no" };
-        let success = task
-            .since_success
-            .map_or_else(|| "none yet".to_owned(), |age| format!("{:.1} s ago", age.as_secs_f64()));
+        let success = task.since_success.map_or_else(
+            || "none yet".to_owned(),
+            |age| format!("{:.1} s ago", age.as_secs_f64()),
+        );
         let state = task.failure.as_deref().unwrap_or("running");
-        writeln!(text, "{:width$}  {vital:5}  {success:14}  {state}", task.name).ok();
+        writeln!(
+            text,
+            "{:width$}  {vital:5}  {success:14}  {state}",
+            task.name
+        )
+        .ok();
     }
     text
 }

@@ -9,13 +9,13 @@ use twinsite_api::view::NodeView;
 use twinsite_controller::in_memory::{InMemoryCluster, ProviderCalls, release};
 use twinsite_controller::report::{RedisCondition, RedisProgress};
 use twinsite_controller::{
-    EndpointView, Input, NodeReport, OutsideView, PathView, RedisRole, RedisServerView, ReleaseSource,
-    UpstreamView,
+    EndpointView, Input, NodeReport, OutsideView, PathView, RedisRole, RedisServerView,
+    ReleaseSource, UpstreamView,
 };
 use twinsite_model::spec::{SessionsSpec, UpstreamSpec, from_toml};
 use twinsite_model::{
-    BootTime, ClusterSpec, Command, MoveKind, MoveRequest, MoveTarget, NodeId, Proposal, ProviderCallOutcome,
-    RedisIncarnation, WallTime,
+    BootTime, ClusterSpec, Command, MoveKind, MoveRequest, MoveTarget, NodeId, Proposal,
+    ProviderCallOutcome, RedisIncarnation, WallTime,
 };
 use twinsite_node::tasks::notification_text::Notification;
 use twinsite_node::tasks::{explanation, plan, problem_messages, reported_health};
@@ -44,9 +44,14 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Returns a cluster that has been healthy for some minutes.
     pub(super) fn new(change: impl FnOnce(&mut ClusterSpec)) -> Self {
-        let mut spec = from_toml(include_str!("../../../../../../../deploy/example/cluster.toml")).unwrap();
-        spec.nodes.retain(|node| [GRA, SBG, WITNESS].contains(&node.id));
-        spec.upstreams.retain(|upstream| upstream.name.as_str().ends_with('1'));
+        let mut spec = from_toml(include_str!(
+            "../../../../../../../deploy/example/cluster.toml"
+        ))
+        .unwrap();
+        spec.nodes
+            .retain(|node| [GRA, SBG, WITNESS].contains(&node.id));
+        spec.upstreams
+            .retain(|upstream| upstream.name.as_str().ends_with('1'));
         spec.sessions = SessionsSpec::default();
         change(&mut spec);
         let mut cluster = Self {
@@ -62,14 +67,24 @@ impl Cluster {
         cluster.send(elected);
         cluster.run(HEALTHY_TIME);
         assert_eq!(
-            cluster.view().response.health.unwrap().headline.unwrap().text,
+            cluster
+                .view()
+                .response
+                .health
+                .unwrap()
+                .headline
+                .unwrap()
+                .text,
             "Served, and ready to fail over"
         );
         cluster
     }
 
     fn times(&self) -> (BootTime, WallTime) {
-        (BootTime(Duration::from_hours(1) + self.now), START.plus(self.now))
+        (
+            BootTime(Duration::from_hours(1) + self.now),
+            START.plus(self.now),
+        )
     }
 
     fn send(&mut self, input: Input) {
@@ -81,8 +96,15 @@ impl Cluster {
     pub(super) fn apply(&mut self, by: &str, change: impl FnOnce(&mut ClusterSpec)) {
         let mut spec = ClusterSpec::clone(self.core.state.spec.as_ref().unwrap());
         change(&mut spec);
-        let proposal = Proposal::by_controller(self.times().1, Command::ApplySpec { spec: spec.into() });
-        self.core.commit(&Proposal { by: by.to_owned(), ..proposal }).result.unwrap();
+        let proposal =
+            Proposal::by_controller(self.times().1, Command::ApplySpec { spec: spec.into() });
+        self.core
+            .commit(&Proposal {
+                by: by.to_owned(),
+                ..proposal
+            })
+            .result
+            .unwrap();
         self.send(Input::Applied);
     }
 
@@ -125,24 +147,40 @@ impl Cluster {
         for (ip, entry) in &state.floating_ips {
             let seen = report.floating_ips.entry(ip.clone()).or_default();
             seen.path = PathView::Good;
-            (seen.observer.beyond_router, seen.observer.has_reached) = (Some(node == WITNESS), true);
+            (seen.observer.beyond_router, seen.observer.has_reached) =
+                (Some(node == WITNESS), true);
             seen.outside = entry.owner.as_ref().map(|owner| {
                 if self.silent.contains(&owner.node) {
-                    OutsideView::Silent { port: Some(80), detail: "no response".to_owned() }
+                    OutsideView::Silent {
+                        port: Some(80),
+                        detail: "no response".to_owned(),
+                    }
                 } else {
-                    OutsideView::Answered { node: owner.node, token: owner.token }
+                    OutsideView::Answered {
+                        node: owner.node,
+                        token: owner.token,
+                    }
                 }
             });
             if spec.floating_ip(ip).unwrap().provider.is_routed() {
-                self.routed_to =
-                    self.calls.make(node, entry, ProviderCallOutcome::Accepted).or(self.routed_to);
+                self.routed_to = self
+                    .calls
+                    .make(node, entry, ProviderCallOutcome::Accepted)
+                    .or(self.routed_to);
                 self.calls.report(node, entry, self.routed_to, false, seen);
             }
         }
         if spec.redis_server(node).is_some() {
-            let is_primary = state.redis.primary.as_ref().is_some_and(|primary| primary.node == node);
+            let is_primary = state
+                .redis
+                .primary
+                .as_ref()
+                .is_some_and(|primary| primary.node == node);
             let token = state.redis.token();
-            let progress = token.map(|token| RedisProgress { token, behind: Duration::ZERO });
+            let progress = token.map(|token| RedisProgress {
+                token,
+                behind: Duration::ZERO,
+            });
             report.redis.endpoint = token
                 .filter(|_| state.redis.switch.is_some())
                 .map_or(EndpointView::InUse, EndpointView::Stopped);
@@ -151,13 +189,18 @@ impl Cluster {
                 part: if is_primary {
                     RedisRole::Primary { replicas: 1 }
                 } else {
-                    RedisRole::Replica { linked: token.is_some() }
+                    RedisRole::Replica {
+                        linked: token.is_some(),
+                    }
                 },
                 offset: 1_000,
                 keys: 10,
                 age: Duration::ZERO,
                 silence: None,
-                condition: RedisCondition { progress, ..RedisCondition::default() },
+                condition: RedisCondition {
+                    progress,
+                    ..RedisCondition::default()
+                },
             });
         }
         report
@@ -186,9 +229,15 @@ impl Cluster {
             ..reported_health(state, &contacts, summary.as_ref(), &leader.alarms())
         };
         let mut shown = state_to_pb(state);
-        shown.nodes.iter_mut().for_each(|node| "1.2.3".clone_into(&mut node.version));
+        shown
+            .nodes
+            .iter_mut()
+            .for_each(|node| "1.2.3".clone_into(&mut node.version));
         shown.floating_ips[0].availability = availability_to_pb(state, wall).pop();
-        let explained = state.floating_ips.keys().map(|ip| leader.explain(now, wall, state, ip).unwrap());
+        let explained = state
+            .floating_ips
+            .keys()
+            .map(|ip| leader.explain(now, wall, state, ip).unwrap());
         let response = v1::GetStateResponse {
             revision: state.revision.0,
             has_quorum: true,
@@ -196,7 +245,10 @@ impl Cluster {
             health: Some(health),
             ..Default::default()
         };
-        NodeView { explanations: explained.map(|it| explanation(state, &it)).collect(), ..response.into() }
+        NodeView {
+            explanations: explained.map(|it| explanation(state, &it)).collect(),
+            ..response.into()
+        }
     }
 
     /// Returns the plan of a switchover to another site.
@@ -216,7 +268,8 @@ impl Cluster {
     pub(super) fn messages(&self) -> Vec<Notification> {
         let ((now, wall), InMemoryCluster { state, leader, .. }) = (self.times(), &self.core);
         let summary = leader.summary(now, wall, state).unwrap();
-        let messages = problem_messages::of_alarms(state, Some(&summary), &leader.alarms()).into_values();
+        let messages =
+            problem_messages::of_alarms(state, Some(&summary), &leader.alarms()).into_values();
         messages
             .filter(|it| it.part_of.is_none())
             .map(|it| it.with_headline(&summary.headline_text(state)))

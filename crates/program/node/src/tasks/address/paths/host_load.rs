@@ -30,9 +30,18 @@ struct Counters {
 
 impl HostLoad {
     pub(super) fn measure(&mut self, now: Instant) {
-        let processor = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-        let bytes = interface_bytes(&std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default());
-        self.record(Counters { at: now, processor, bytes }, link_speed);
+        let processor =
+            Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+        let bytes =
+            interface_bytes(&std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default());
+        self.record(
+            Counters {
+                at: now,
+                processor,
+                bytes,
+            },
+            link_speed,
+        );
     }
 
     fn record(&mut self, now: Counters, speed: impl Fn(&str) -> Option<u32>) {
@@ -40,13 +49,17 @@ impl HostLoad {
             let seconds = (now.at - last.at).as_secs_f64();
             let is_congested = |(name, bytes): (&String, &[u64; 2])| {
                 let pairs = bytes.iter().zip(last.bytes.get(name).unwrap_or(bytes));
-                let most = pairs.map(|(now, last)| now.saturating_sub(*last)).max().unwrap_or_default();
+                let most = pairs
+                    .map(|(now, last)| now.saturating_sub(*last))
+                    .max()
+                    .unwrap_or_default();
                 let megabits = most as f64 / MEGABIT / seconds;
                 megabits >= 1.0
                     && megabits >= LINK_SHARE_MIN * f64::from(speed(name).unwrap_or(SPEED_DEFAULT))
             };
             now.bytes.iter().any(is_congested)
-                || now.processor.saturating_sub(last.processor).as_secs_f64() >= CORE_SHARE_MIN * seconds
+                || now.processor.saturating_sub(last.processor).as_secs_f64()
+                    >= CORE_SHARE_MIN * seconds
         });
         self.last = Some(now);
     }
@@ -69,7 +82,11 @@ fn interface_bytes(table: &str) -> BTreeMap<String, [u64; 2]> {
         let column = |index| numbers.split_whitespace().nth(index)?.parse().ok();
         Some((name.to_owned(), [column(0)?, column(8)?]))
     };
-    table.lines().filter_map(row).filter(|(name, _)| name != "lo").collect()
+    table
+        .lines()
+        .filter_map(row)
+        .filter(|(name, _)| name != "lo")
+        .collect()
 }
 
 #[cfg(test)]
@@ -87,17 +104,31 @@ mod tests {
     fn traffic_on_a_link_or_a_busy_core_counts_as_load() {
         let (mut load, began) = (HostLoad::default(), Instant::now());
         let mut is_busy = |second, processor_ms, local, sent| {
-            let (at, processor) = (began + Duration::from_secs(second), Duration::from_millis(processor_ms));
-            load.record(Counters { at, processor, bytes: interface_bytes(&table(local, sent)) }, |_| {
-                (second < 4).then_some(100)
-            });
+            let (at, processor) = (
+                began + Duration::from_secs(second),
+                Duration::from_millis(processor_ms),
+            );
+            load.record(
+                Counters {
+                    at,
+                    processor,
+                    bytes: interface_bytes(&table(local, sent)),
+                },
+                |_| (second < 4).then_some(100),
+            );
             load.is_busy()
         };
-        assert!(!is_busy(0, 5_000, 0, 90_000_000), "the first reading has no rate");
+        assert!(
+            !is_busy(0, 5_000, 0, 90_000_000),
+            "the first reading has no rate"
+        );
         assert!(!is_busy(1, 5_100, 80_000_000, 91_000_000));
         assert!(is_busy(2, 5_200, 80_000_000, 99_000_000));
         assert!(is_busy(3, 6_100, 80_000_000, 99_000_000));
-        assert!(!is_busy(4, 6_200, 80_000_000, 124_000_000), "200 Mbit/s are normal on a faster link");
+        assert!(
+            !is_busy(4, 6_200, 80_000_000, 124_000_000),
+            "200 Mbit/s are normal on a faster link"
+        );
     }
 
     proptest::proptest! {

@@ -9,8 +9,8 @@ use twinsite_cluster_tasks::{
 };
 use twinsite_connector::Connector;
 use twinsite_health::{
-    IdentityPage, PathProbeError, probe_handshake, probe_handshake_from, probe_identity, probe_padded,
-    probe_port,
+    IdentityPage, PathProbeError, probe_handshake, probe_handshake_from, probe_identity,
+    probe_padded, probe_port,
 };
 use twinsite_model::dial::DialMap;
 
@@ -21,7 +21,10 @@ pub(crate) struct KernelProbeSender {
 
 impl KernelProbeSender {
     pub(crate) fn new(dial: DialMap) -> Self {
-        Self { connector: Connector::new(dial.clone()), dial }
+        Self {
+            connector: Connector::new(dial.clone()),
+            dial,
+        }
     }
 }
 
@@ -30,11 +33,24 @@ impl ProbeSender for KernelProbeSender {
         self.dial.resolve(address)
     }
 
-    fn identify(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Responder, String>> {
+    fn identify(
+        &self,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Responder, String>> {
         async move {
-            let IdentityPage { cluster, node, token, incarnation } =
-                probe_identity(&self.connector, address, timeout).await?;
-            Ok(Responder { cluster, node, token, incarnation })
+            let IdentityPage {
+                cluster,
+                node,
+                token,
+                incarnation,
+            } = probe_identity(&self.connector, address, timeout).await?;
+            Ok(Responder {
+                cluster,
+                node,
+                token,
+                incarnation,
+            })
         }
         .boxed()
     }

@@ -52,28 +52,43 @@ impl TrafficMeter {
             self.previous = None;
             return;
         }
-        if self.previous.as_ref().is_some_and(|(at, _)| now < *at + self.pause) {
+        if self
+            .previous
+            .as_ref()
+            .is_some_and(|(at, _)| now < *at + self.pause)
+        {
             return;
         }
-        let processor_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+        let processor_time =
+            || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
         let before = processor_time();
-        let open = open_connections(&ports.iter().map(SocketAddr::ip).collect()).unwrap_or_else(|error| {
-            tracing::debug!(%error, "reading the open connections failed");
-            Vec::new()
-        });
+        let open =
+            open_connections(&ports.iter().map(SocketAddr::ip).collect()).unwrap_or_else(|error| {
+                tracing::debug!(%error, "reading the open connections failed");
+                Vec::new()
+            });
         let clients = open.into_iter().filter(|it| ports.contains(&it.local));
-        self.record(now, clients.map(|it| ((it.local, it.peer), it.bytes_acked)).collect());
+        self.record(
+            now,
+            clients
+                .map(|it| ((it.local, it.peer), it.bytes_acked))
+                .collect(),
+        );
         self.pause = PAUSE_MIN.max(processor_time().saturating_sub(before) * PAUSE_FACTOR);
     }
 
     fn record(&mut self, now: Instant, counts: Counts) {
         if let Some((since, before)) = &self.previous {
-            let grown = counts.iter().filter(|(ends, bytes)| before.get(ends).is_some_and(|old| old < bytes));
+            let grown = counts
+                .iter()
+                .filter(|(ends, bytes)| before.get(ends).is_some_and(|old| old < bytes));
             let ports: BTreeSet<_> = grown
                 .filter(|((_, peer), _)| self.is_routed(peer.ip()))
                 .map(|((local, _), _)| *local)
                 .collect();
-            self.last.times().extend(ports.into_iter().map(|port| (port, *since)));
+            self.last
+                .times()
+                .extend(ports.into_iter().map(|port| (port, *since)));
         }
         self.previous = Some((now, counts));
     }
@@ -96,13 +111,25 @@ mod tests {
             segments: vec!["192.0.2.0/24".parse().unwrap()],
             inner: Vec::new(),
         };
-        let (mut meter, began) = (TrafficMeter { networks, ..TrafficMeter::default() }, Instant::now());
+        let (mut meter, began) = (
+            TrafficMeter {
+                networks,
+                ..TrafficMeter::default()
+            },
+            Instant::now(),
+        );
         let local = |port| SocketAddr::from(([192, 0, 2, 10], port));
         for (now, bytes) in [(began, 10), (began + PAUSE_MIN, 20)] {
-            let open = [(1, witness, bytes), (2, neighbour, bytes), (3, client, 10), (4, client, bytes)];
+            let open = [
+                (1, witness, bytes),
+                (2, neighbour, bytes),
+                (3, client, 10),
+                (4, client, bytes),
+            ];
             meter.record(
                 now,
-                open.map(|(port, peer, bytes)| ((local(port), (peer, 5_000).into()), bytes)).into(),
+                open.map(|(port, peer, bytes)| ((local(port), (peer, 5_000).into()), bytes))
+                    .into(),
             );
         }
         assert_eq!(*meter.last.times(), [(local(4), began)].into());

@@ -12,24 +12,38 @@ impl HostRelay {
     /// Returns the tunnels that must close if the selected addresses move.
     pub(crate) fn stranded_tunnels(&self, moves: impl Fn(IpAddr) -> bool) -> Vec<RoomTunnel> {
         let spec = self.spec.load();
-        let Some(plan) = spec.media.forward.then(|| MediaPlan::of(&spec).ok()).flatten() else {
+        let Some(plan) = spec
+            .media
+            .forward
+            .then(|| MediaPlan::of(&spec).ok())
+            .flatten()
+        else {
             return Vec::new();
         };
         let mut checks = self.relay.ice_checks(boot_now());
         checks.retain(|check| moves(check.flow.address));
         let mut by_upstream = BTreeMap::<_, Vec<_>>::new();
         for tunnel in self.proxy.room_tunnels() {
-            by_upstream.entry(tunnel.upstream.clone()).or_default().push(tunnel);
+            by_upstream
+                .entry(tunnel.upstream.clone())
+                .or_default()
+                .push(tunnel);
         }
         let stranded = by_upstream.into_iter().filter_map(|(upstream, tunnels)| {
             spec.site(&spec.upstream(&upstream)?.site)
                 .filter(|site| site.announce == AnnounceMode::Floating)?;
             let ports = plan.ports(&upstream)?.all();
-            let clients =
-                CallClients::of(checks.iter().filter(|check| ports.contains(check.flow.tuple.port)));
+            let clients = CallClients::of(
+                checks
+                    .iter()
+                    .filter(|check| ports.contains(check.flow.tuple.port)),
+            );
             let described: Vec<_> = tunnels
                 .iter()
-                .map(|tunnel| CallTunnel { client: tunnel.client, age: tunnel.opened.elapsed() })
+                .map(|tunnel| CallTunnel {
+                    client: tunnel.client,
+                    age: tunnel.opened.elapsed(),
+                })
                 .collect();
             let verdicts = tunnels.into_iter().zip(clients.must_reconnect(&described));
             Some(verdicts.filter_map(|(tunnel, must_close)| must_close.then_some(tunnel)))
@@ -38,7 +52,11 @@ impl HostRelay {
     }
 
     /// Closes the stranded tunnels that `is_affected` selects, after a move of this address.
-    pub(crate) fn reconnect_stranded(&self, address: IpAddr, is_affected: impl Fn(&RoomTunnel) -> bool) {
+    pub(crate) fn reconnect_stranded(
+        &self,
+        address: IpAddr,
+        is_affected: impl Fn(&RoomTunnel) -> bool,
+    ) {
         let mut tunnels = self.stranded_tunnels(|moved| moved == address);
         tunnels.retain(is_affected);
         if !tunnels.is_empty() {

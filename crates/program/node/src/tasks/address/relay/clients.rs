@@ -17,7 +17,11 @@ impl ClientConnections for HostRelay {
     }
 
     fn set_draining(&self, ip: &FloatingIpName, is_draining: bool) {
-        if is_draining { self.proxy.drain_floating(ip) } else { self.proxy.undrain_floating(ip) }
+        if is_draining {
+            self.proxy.drain_floating(ip)
+        } else {
+            self.proxy.undrain_floating(ip)
+        }
     }
 
     fn drain_own_addresses(&self) {
@@ -88,6 +92,10 @@ impl ClientConnections for HostRelay {
     }
 
     fn end(&self, keeps: bool, grace: Duration) -> BoxFuture<'_, ()> {
-        if keeps { self.proxy.retire().boxed() } else { self.proxy.shutdown(grace).boxed() }
+        if keeps {
+            self.proxy.retire().boxed()
+        } else {
+            self.proxy.shutdown(grace).boxed()
+        }
     }
 }

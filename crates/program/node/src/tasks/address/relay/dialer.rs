@@ -31,19 +31,32 @@ pub(super) struct PeerDialer {
 impl PeerDialer {
     async fn open(self, node: NodeId) -> io::Result<RelayChannel> {
         let spec = self.spec.load_full();
-        let address = self.dial.resolve(spec.node(node).ok_or(io::ErrorKind::NotFound)?.peer);
-        let expected = PeerIdentity { cluster: spec.cluster.clone(), node };
-        let connector = self.credentials.peer_tls().and_then(|tls| tls.connector(expected, RELAY_PROTOCOL));
+        let address = self
+            .dial
+            .resolve(spec.node(node).ok_or(io::ErrorKind::NotFound)?.peer);
+        let expected = PeerIdentity {
+            cluster: spec.cluster.clone(),
+            node,
+        };
+        let connector = self
+            .credentials
+            .peer_tls()
+            .and_then(|tls| tls.connector(expected, RELAY_PROTOCOL));
         let stream = connect(address).await?;
         prefer_latency(&stream)?;
-        Ok(relay_stream::channel(connector.map_err(io::Error::other)?.secure(stream).await?))
+        Ok(relay_stream::channel(
+            connector.map_err(io::Error::other)?.secure(stream).await?,
+        ))
     }
 }
 
 impl RelayDialer for PeerDialer {
     fn connect(&self, node: NodeId) -> BoxFuture<'static, Option<RelayChannel>> {
         let log = move |error: &io::Error| tracing::debug!(%node, %error, "relay link failed");
-        self.clone().open(node).map(move |opened| opened.inspect_err(log).ok()).boxed()
+        self.clone()
+            .open(node)
+            .map(move |opened| opened.inspect_err(log).ok())
+            .boxed()
     }
 }
 

@@ -23,7 +23,12 @@ pub(super) struct HostKernel {
 
 impl HostKernel {
     pub(super) fn new(runtime: Handle) -> Self {
-        Self { device: OnceLock::new(), opening: Mutex::default(), opened: Notify::new(), runtime }
+        Self {
+            device: OnceLock::new(),
+            opening: Mutex::default(),
+            opened: Notify::new(),
+            runtime,
+        }
     }
 
     fn device(&self) -> io::Result<&RelayDevice> {
@@ -31,10 +36,10 @@ impl HostKernel {
             return Ok(device);
         }
         let (_opening, _entered) = (self.opening.lock(), self.runtime.enter());
-        let device = self
-            .device
-            .get()
-            .map_or_else(|| RelayDevice::open().map(|new| self.device.get_or_init(|| new)), Ok)?;
+        let device = self.device.get().map_or_else(
+            || RelayDevice::open().map(|new| self.device.get_or_init(|| new)),
+            Ok,
+        )?;
         self.opened.notify_one();
         Ok(device)
     }
@@ -42,11 +47,15 @@ impl HostKernel {
     /// Passes the device's packets to the relay.
     pub(super) async fn read_packets(self: Arc<Self>, relay: Relay) {
         self.opened.notified().await;
-        let (Some(device), mut buffer) = (self.device.get(), vec![0; usize::from(u16::MAX)]) else { return };
+        let (Some(device), mut buffer) = (self.device.get(), vec![0; usize::from(u16::MAX)]) else {
+            return;
+        };
         loop {
             match device.receive(&mut buffer).await {
                 Ok(length) => relay.dispatch(&buffer[..length], boot_now()),
-                Err(error) => return tracing::error!(%error, "the relay's device is gone; restart the node"),
+                Err(error) => {
+                    return tracing::error!(%error, "the relay's device is gone; restart the node");
+                }
             }
             record_success();
         }
@@ -63,11 +72,16 @@ impl RelayKernel for HostKernel {
     }
 
     fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
-        self.device.get().map_or(Ok(()), |device| device.divert(flows, is_diverted))
+        self.device
+            .get()
+            .map_or(Ok(()), |device| device.divert(flows, is_diverted))
     }
 
     fn deliver(&self, packet: &[u8]) {
-        self.device.get().into_iter().for_each(|device| device.deliver(packet));
+        self.device
+            .get()
+            .into_iter()
+            .for_each(|device| device.deliver(packet));
     }
 
     fn diverted_packets(&self) -> u64 {
@@ -75,10 +89,17 @@ impl RelayKernel for HostKernel {
     }
 
     fn transmit(&self, flow: Flow, packet: &[u8]) -> bool {
-        self.device.get().is_none_or(|device| device.transmit(flow, packet))
+        self.device
+            .get()
+            .is_none_or(|device| device.transmit(flow, packet))
     }
 
-    fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>) {
+    fn reset(
+        &self,
+        address: IpAddr,
+        clients: Vec<ConnectionTuple>,
+        may: Box<dyn Fn() -> bool + Send>,
+    ) {
         self.runtime.spawn_blocking(move || {
             if let Err(error) = tickle_clients(address, move || clients.clone(), &may) {
                 tracing::warn!(ip = %address, %error, "resetting the clients of a lost keeper failed");
@@ -105,7 +126,11 @@ impl ClientSockets for ProxySockets {
     fn unbound(&self, ip: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>> {
         let sockets = self.proxy.unbound_sockets(ip).into_iter().map(|it| {
             let (flow, kernel) = (Flow::new(it.client, it.server), Arc::clone(&self.kernel));
-            Arc::new(ProxySocket { socket: it.socket, flow, kernel }) as Arc<dyn KeptSocket>
+            Arc::new(ProxySocket {
+                socket: it.socket,
+                flow,
+                kernel,
+            }) as Arc<dyn KeptSocket>
         });
         sockets.collect()
     }
@@ -131,7 +156,8 @@ impl KeptSocket for ProxySocket {
     }
 
     fn bind(&self) -> io::Result<bool> {
-        self.socket.bind(|socket| self.kernel.device()?.bind(socket, self.flow))
+        self.socket
+            .bind(|socket| self.kernel.device()?.bind(socket, self.flow))
     }
 
     fn probe(&self) -> bool {

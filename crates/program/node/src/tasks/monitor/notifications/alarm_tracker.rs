@@ -109,7 +109,9 @@ impl AlarmTracker {
         lease: Duration,
         now: BootTime,
     ) -> Vec<(String, Notification)> {
-        let Some((_, elected)) = self.leading else { return Vec::new() };
+        let Some((_, elected)) = self.leading else {
+            return Vec::new();
+        };
         for (subject, alarm) in active {
             self.records
                 .entry(subject.clone())
@@ -131,7 +133,9 @@ impl AlarmTracker {
                 record.last == LastMessage::Unknown && now < elected + NEW_LEADER_FACTOR * absence;
             let message = match alarm {
                 Some(alarm) => {
-                    let part_of = alarm.part_of.or(record.part_of.filter(|cause| ending.contains(*cause)));
+                    let part_of = alarm
+                        .part_of
+                        .or(record.part_of.filter(|cause| ending.contains(*cause)));
                     record.while_active(&alarm.clone().part_of(part_of), now)
                 }
                 None if is_too_early => None,
@@ -139,15 +143,16 @@ impl AlarmTracker {
             };
             messages.extend(message.map(|message| (subject.clone(), message)));
         }
-        self.records.retain(|_, record| record.is_open() || now < record.changed + FLAPPING_WINDOW);
+        self.records
+            .retain(|_, record| record.is_open() || now < record.changed + FLAPPING_WINDOW);
         messages
     }
 
     /// Whether the last message about an alarm of this name raised it.
     pub(super) fn has_raised(&self, name: &str) -> bool {
-        self.records
-            .values()
-            .any(|it| it.name == name && matches!(it.last, LastMessage::Raised | LastMessage::Flapping))
+        self.records.values().any(|it| {
+            it.name == name && matches!(it.last, LastMessage::Raised | LastMessage::Flapping)
+        })
     }
 
     /// Closes the alarms whose end has reached every target.
@@ -162,15 +167,26 @@ impl AlarmTracker {
     /// Returns the alarms to hand to the leader of this term; `None` until the end of this node's own term is set.
     pub(super) fn handover(&self, term: u64) -> Option<Vec<OpenAlarm>> {
         let is_known = self.copy_term == Some(term);
-        self.leading.is_none().then(|| if is_known { Vec::new() } else { self.copy.clone() })
+        self.leading.is_none().then(|| {
+            if is_known {
+                Vec::new()
+            } else {
+                self.copy.clone()
+            }
+        })
     }
 
     /// Takes over a follower's alarms, and returns all open ones. `None` unless this node leads in `term`.
-    pub(crate) fn exchange(&mut self, term: u64, handover: Vec<OpenAlarm>) -> Option<Vec<OpenAlarm>> {
+    pub(crate) fn exchange(
+        &mut self,
+        term: u64,
+        handover: Vec<OpenAlarm>,
+    ) -> Option<Vec<OpenAlarm>> {
         let (_, elected) = self.leading.filter(|(own, _)| *own == term)?;
         for alarm in handover {
             let record = self.records.entry(alarm.subject);
-            let record = record.or_insert_with(|| AlarmRecord::new(&alarm.name, &alarm.title, elected));
+            let record =
+                record.or_insert_with(|| AlarmRecord::new(&alarm.name, &alarm.title, elected));
             // An isolated leader's message may have arrived after this leader's.
             if alarm.is_ending
                 || record.title != alarm.title
@@ -228,9 +244,15 @@ impl AlarmRecord {
 
     fn while_active(&mut self, alarm: &Notification, now: BootTime) -> Option<Notification> {
         let earlier = || self.sent.iter().filter(|(_, title)| *title == alarm.title);
-        let may_update = self.sent.back().is_none_or(|(at, _)| now >= *at + UPDATE_INTERVAL);
+        let may_update = self
+            .sent
+            .back()
+            .is_none_or(|(at, _)| now >= *at + UPDATE_INTERVAL);
         let is_steady = now >= self.changed + STEADY_AFTER;
-        let flaps = earlier().filter(|(at, _)| now < *at + FLAPPING_WINDOW).count() >= 2;
+        let flaps = earlier()
+            .filter(|(at, _)| now < *at + FLAPPING_WINDOW)
+            .count()
+            >= 2;
         let next = match self.last {
             LastMessage::Raised | LastMessage::Flapping
                 if self.part_of.is_some() && alarm.part_of.is_none() =>
@@ -242,11 +264,13 @@ impl AlarmRecord {
             LastMessage::Flapping => return None,
             LastMessage::Raised if !may_update || self.title == alarm.title => return None,
             LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,
-            LastMessage::Unknown | LastMessage::Raised | LastMessage::Over { .. } => LastMessage::Raised,
+            LastMessage::Unknown | LastMessage::Raised | LastMessage::Over { .. } => {
+                LastMessage::Raised
+            }
         };
         // People who know of an alarm also get its updates and its end.
-        let is_known =
-            self.part_of.is_none() && matches!(self.last, LastMessage::Raised | LastMessage::Flapping);
+        let is_known = self.part_of.is_none()
+            && matches!(self.last, LastMessage::Raised | LastMessage::Flapping);
         self.part_of = alarm.part_of.filter(|_| !is_known);
         let mut message = alarm.clone().part_of(self.part_of);
         if next == LastMessage::Flapping {
@@ -276,11 +300,16 @@ impl AlarmRecord {
         if self.last == LastMessage::Flapping {
             message.text += &self.flapping_summary();
         }
-        self.last = LastMessage::Over { is_delivered: false };
+        self.last = LastMessage::Over {
+            is_delivered: false,
+        };
         Some(message)
     }
 
     fn flapping_summary(&self) -> String {
-        format!("\nIt has been steady for 15 minutes. Changes since the last message: {}.", self.changes)
+        format!(
+            "\nIt has been steady for 15 minutes. Changes since the last message: {}.",
+            self.changes
+        )
     }
 }

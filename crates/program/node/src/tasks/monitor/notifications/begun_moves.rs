@@ -39,6 +39,9 @@ mod tests {
         assert!(moves.begin(&first) && !moves.begin(&first));
         moves.end(&first.ip);
         assert!(moves.begin(&first));
-        assert!(moves.begin(&Decision { target: NodeId(4), ..first }));
+        assert!(moves.begin(&Decision {
+            target: NodeId(4),
+            ..first
+        }));
     }
 }

@@ -42,18 +42,25 @@ impl HeldMoves {
             Cause::Missing { nodes, .. } => Some((nodes, problem.lead.as_ref()?)),
             _ => None,
         });
-        let lead = |node: &NodeId| loss.filter(|(nodes, _)| nodes.contains(node)).map(|(_, lead)| lead);
+        let lead = |node: &NodeId| {
+            loss.filter(|(nodes, _)| nodes.contains(node))
+                .map(|(_, lead)| lead)
+        };
         let is_due = |(node, since, _): &mut (NodeId, BootTime, _)| {
             let has_no_alarm = hosts.is_announced || hosts.heard.contains(node);
             lead(node).is_some() || now >= *since + if has_no_alarm { HOLD_MIN } else { HOLD_MAX }
         };
         let mut messages = Vec::new();
         for (node, _, operation) in self.0.extract_if(.., is_due) {
-            let Some(message) = notification_text::ended(hosts.state, &operation, Outcome::Verified) else {
+            let Some(message) =
+                notification_text::ended(hosts.state, &operation, Outcome::Verified)
+            else {
                 continue;
             };
             let lead = lead(&node).filter(|_| !hosts.is_announced);
-            if let Some(whole) = lead.and_then(|lead| active.get_mut(&notification_text::subject(lead))) {
+            if let Some(whole) =
+                lead.and_then(|lead| active.get_mut(&notification_text::subject(lead)))
+            {
                 whole.text += &format!("\n{}.", message.title);
             }
             messages.push(message.part_of(lead.map(twinsite_controller::Alarm::as_str)));
@@ -86,9 +93,16 @@ mod tests {
             let spec = twinsite_model::spec::from_toml(include_str!(
                 "../../../../../../../deploy/example/cluster.toml"
             ));
-            let state = State { spec: Some(Arc::new(spec.unwrap())), ..State::default() };
-            let mut leader =
-                Self { tracker: AlarmTracker::default(), moves: HeldMoves::default(), state, second: 0 };
+            let state = State {
+                spec: Some(Arc::new(spec.unwrap())),
+                ..State::default()
+            };
+            let mut leader = Self {
+                tracker: AlarmTracker::default(),
+                moves: HeldMoves::default(),
+                state,
+                second: 0,
+            };
             leader.tracker.set_term(Some(1), leader.now());
             let moved = Operation {
                 id: OperationId(1),
@@ -123,7 +137,12 @@ mod tests {
                 let is_announced = self.tracker.has_raised(HOSTS_MISSING);
                 let (state, summary) = (&self.state, summary(alarms));
                 let mut active = problem_messages::of_alarms(state, Some(&summary), alarms);
-                let hosts = Hosts { state, summary: Some(&summary), heard: &heard, is_announced };
+                let hosts = Hosts {
+                    state,
+                    summary: Some(&summary),
+                    heard: &heard,
+                    is_announced,
+                };
                 let moves = self.moves.release(&mut active, &hosts, now);
                 let raised = self.tracker.compare(&active, Duration::from_secs(3), now);
                 sent.extend(raised.into_iter().map(|(_, message)| message).chain(moves));
@@ -139,7 +158,10 @@ mod tests {
     fn summary(alarms: &[Alarm]) -> Summary {
         let problem = |first: &Alarm| Problem {
             cause: match first {
-                Alarm::RedundancyLost { .. } => Cause::Missing { nodes: vec![OWNER], tolerated: Some(0) },
+                Alarm::RedundancyLost { .. } => Cause::Missing {
+                    nodes: vec![OWNER],
+                    tolerated: Some(0),
+                },
                 other => Cause::Alarm(other.clone()),
             },
             is_critical: false,
@@ -161,9 +183,16 @@ mod tests {
 
     fn alarms() -> [Alarm; 3] {
         [
-            Alarm::RedundancyLost { missing: vec![OWNER], tolerated: 0 },
-            Alarm::NoStandby { ip: "public".parse().unwrap() },
-            Alarm::SiteUnhealthy { site: "gra".parse().unwrap() },
+            Alarm::RedundancyLost {
+                missing: vec![OWNER],
+                tolerated: 0,
+            },
+            Alarm::NoStandby {
+                ip: "public".parse().unwrap(),
+            },
+            Alarm::SiteUnhealthy {
+                site: "gra".parse().unwrap(),
+            },
         ]
     }
 
@@ -171,9 +200,13 @@ mod tests {
     fn a_dead_host_is_one_message_and_its_return_another() {
         let mut leader = Leader::after_a_move();
         assert_eq!(leader.run(3, &[], &[]), [""; 0]);
-        let [message] = &leader.run(60, &alarms(), &[])[..] else { panic!("not one message") };
+        let [message] = &leader.run(60, &alarms(), &[])[..] else {
+            panic!("not one message")
+        };
         assert!(
-            ["gra-1 missing", "public has moved", "No standby"].iter().all(|it| message.contains(it)),
+            ["gra-1 missing", "public has moved", "No standby"]
+                .iter()
+                .all(|it| message.contains(it)),
             "{message}"
         );
         assert_eq!(leader.run(5, &alarms()[1..], &[OWNER]), [""; 0]);
@@ -185,12 +218,18 @@ mod tests {
         let mut leader = Leader::after_a_move();
         leader.run(60, &alarms(), &[]);
         let messages = leader.run(60, &alarms()[1..2], &[OWNER]);
-        assert!(messages.len() == 2 && messages[1].starts_with("No standby"), "{messages:?}");
+        assert!(
+            messages.len() == 2 && messages[1].starts_with("No standby"),
+            "{messages:?}"
+        );
     }
 
     #[test]
     fn a_move_from_a_host_that_returns_at_once_is_reported() {
         let messages = Leader::after_a_move().run(1, &[], &[OWNER]);
-        assert!(messages.len() == 1 && messages[0].starts_with("public has moved"), "{messages:?}");
+        assert!(
+            messages.len() == 1 && messages[0].starts_with("public has moved"),
+            "{messages:?}"
+        );
     }
 }

@@ -32,7 +32,13 @@ impl Notification {
         title: String,
         text: impl Into<String>,
     ) -> Self {
-        Self { urgency, about: about.to_owned(), title, text: text.into(), part_of: None }
+        Self {
+            urgency,
+            about: about.to_owned(),
+            title,
+            text: text.into(),
+            part_of: None,
+        }
     }
 
     /// Adds the cluster's headline, unless the message has it already.
@@ -106,19 +112,30 @@ pub(super) fn raised(alarm: &Alarm, name: NodeNameLookup<'_>) -> Notification {
 /// Returns the notification for the end of the alarm with this name and title.
 pub(super) fn cleared(about: &str, title: &str) -> Notification {
     let text = "The alarm has cleared. No action is needed.";
-    Notification::new(NotificationUrgency::Over, about, format!("Over: {title}"), text)
+    Notification::new(
+        NotificationUrgency::Over,
+        about,
+        format!("Over: {title}"),
+        text,
+    )
 }
 
 /// Returns the key of the problem behind an alarm. A problem whose details change is not over.
 pub(super) fn subject(alarm: &Alarm) -> String {
     let object = match alarm {
-        Alarm::RedundancyLost { .. } | Alarm::BreakerOpen { .. } | Alarm::CertificateEnds { .. } => {
-            String::new()
-        }
+        Alarm::RedundancyLost { .. }
+        | Alarm::BreakerOpen { .. }
+        | Alarm::CertificateEnds { .. } => String::new(),
         Alarm::NotServed { ip, .. }
         | Alarm::MediaLost { ip, .. }
-        | Alarm::Drift { ip, what: Drift::AnnouncedDiffers { .. } } => ip.to_string(),
-        Alarm::Drift { ip, what: Drift::OutsideSilent | Drift::PortSilent { .. } | Drift::OutsideLossy } => {
+        | Alarm::Drift {
+            ip,
+            what: Drift::AnnouncedDiffers { .. },
+        } => ip.to_string(),
+        Alarm::Drift {
+            ip,
+            what: Drift::OutsideSilent | Drift::PortSilent { .. } | Drift::OutsideLossy,
+        } => {
             format!("{ip} outside")
         }
         Alarm::NodeDegraded { node, kind, .. } => format!("{node} {kind:?}"),
@@ -135,42 +152,57 @@ pub(super) fn subject(alarm: &Alarm) -> String {
 
 /// Whether a move happened without an operator. An operator who stops the owner knows of the move.
 fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
-    matches!(kind, OperationKind::Failover | OperationKind::Failback | OperationKind::Forced)
-        && reason != Reason::OwnerStopped
+    matches!(
+        kind,
+        OperationKind::Failover | OperationKind::Failback | OperationKind::Forced
+    ) && reason != Reason::OwnerStopped
 }
 
 /// Returns the notification for the end of a move. A planned move gets one only if its verification failed.
 pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<Notification> {
     let (ip, name) = (&operation.ip, |node| state.node_name(node));
     let to = name(operation.target);
-    let from = operation.from.as_ref().map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
-    let outage =
-        state.outage_of(operation).map(|outage| outage_to_pb(&outage)).filter(|it| it.length_ms(0) > 0);
-    let outage =
-        outage.map(|it| format!(", after an outage of {}", outage_length(it.length_ms(0), it.at_least)));
+    let from = operation
+        .from
+        .as_ref()
+        .map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
+    let outage = state
+        .outage_of(operation)
+        .map(|outage| outage_to_pb(&outage))
+        .filter(|it| it.length_ms(0) > 0);
+    let outage = outage.map(|it| {
+        format!(
+            ", after an outage of {}",
+            outage_length(it.length_ms(0), it.at_least)
+        )
+    });
     let outage = outage.unwrap_or_default();
     match outcome {
-        Outcome::Verified if is_automatic(operation.kind, operation.reason) => Some(Notification::new(
-            NotificationUrgency::Over,
-            "failover-ended",
-            format!("{ip} has moved from {from} to {to}{outage}"),
-            format!(
-                "Cause: {}.\nExternal probes reach the address there. Repair the cause; `twinsite events` shows each step.",
-                operation.evidence.join("; ")
-            ),
-        )),
+        Outcome::Verified if is_automatic(operation.kind, operation.reason) => {
+            Some(Notification::new(
+                NotificationUrgency::Over,
+                "failover-ended",
+                format!("{ip} has moved from {from} to {to}{outage}"),
+                format!(
+                    "Cause: {}.\nExternal probes reach the address there. Repair the cause; `twinsite events` shows each step.",
+                    operation.evidence.join("; ")
+                ),
+            ))
+        }
         Outcome::Unverified => Some(Notification::new(
             NotificationUrgency::Alarm,
             "not-verified",
             format!("{ip} was moved to {to}, but does not respond to external probes"),
             "Users may not reach the service.\nSee the line `outside` in `twinsite status` for the probe results.",
         )),
-        Outcome::Aborted if is_automatic(operation.kind, operation.reason) => Some(Notification::new(
-            NotificationUrgency::Alarm,
-            "aborted",
-            format!("The move of {ip} to {to} was aborted"),
-            "The address has not moved.\n`twinsite events` shows the reason, and `twinsite status` the present owner.",
-        )),
+        Outcome::Aborted if is_automatic(operation.kind, operation.reason) => {
+            Some(Notification::new(
+                NotificationUrgency::Alarm,
+                "aborted",
+                format!("The move of {ip} to {to} was aborted"),
+                "The address has not moved.\n`twinsite events` shows the reason, and `twinsite status` the present owner.",
+            ))
+        }
         Outcome::Verified | Outcome::Aborted => None,
     }
 }
@@ -182,7 +214,10 @@ pub(super) fn of_trial(trial: &Trial) -> Option<Notification> {
         TrialOutcome::Undone => (
             NotificationUrgency::Note,
             format!("The change by {by} made the service fail, and was undone"),
-            format!("`twinsite spec show --revision {}` prints what was tried.", trial.revision),
+            format!(
+                "`twinsite spec show --revision {}` prints what was tried.",
+                trial.revision
+            ),
         ),
         TrialOutcome::Failed => (
             NotificationUrgency::Alarm,
@@ -191,7 +226,12 @@ pub(super) fn of_trial(trial: &Trial) -> Option<Notification> {
         ),
         TrialOutcome::Kept | TrialOutcome::Superseded => return None,
     };
-    Some(Notification::new(urgency, "trial-failed", title, format!("{failure}. {next}")))
+    Some(Notification::new(
+        urgency,
+        "trial-failed",
+        title,
+        format!("{failure}. {next}"),
+    ))
 }
 
 #[cfg(test)]
@@ -206,10 +246,18 @@ mod tests {
 
     #[test]
     fn the_subject_of_an_alarm_outlasts_its_details() {
-        let missing =
-            |nodes: &[NodeId]| subject(&Alarm::RedundancyLost { missing: nodes.to_vec(), tolerated: 0 });
+        let missing = |nodes: &[NodeId]| {
+            subject(&Alarm::RedundancyLost {
+                missing: nodes.to_vec(),
+                tolerated: 0,
+            })
+        };
         assert_eq!(missing(&[NodeId(1)]), missing(&[NodeId(1), NodeId(2)]));
-        let no_standby = |ip: &str| subject(&Alarm::NoStandby { ip: ip.parse().unwrap() });
+        let no_standby = |ip: &str| {
+            subject(&Alarm::NoStandby {
+                ip: ip.parse().unwrap(),
+            })
+        };
         assert_ne!(no_standby("public"), no_standby("private"));
     }
 
@@ -230,7 +278,11 @@ mod tests {
         assert_eq!(failover.title, "public moves to node-3: owner-silent");
         assert!(failover.text.contains("silent for 3 s"));
         assert_eq!(notify(OperationKind::Switchover, Reason::Operator), None);
-        assert_eq!(notify(OperationKind::Failover, Reason::OwnerStopped), None, "a planned restart");
+        assert_eq!(
+            notify(OperationKind::Failover, Reason::OwnerStopped),
+            None,
+            "a planned restart"
+        );
         assert!(notify(OperationKind::Failover, Reason::Unreachable).is_some());
     }
 }

@@ -19,7 +19,13 @@ pub fn of_alarms(
     let message = |alarm: &Alarm| {
         let alone = notification_text::raised(alarm, &|node| state.node_name(node));
         let Some((summary, problem)) = summary.and_then(|summary| {
-            Some((summary, summary.problems.iter().find(|problem| problem.conditions.contains(alarm))?))
+            Some((
+                summary,
+                summary
+                    .problems
+                    .iter()
+                    .find(|problem| problem.conditions.contains(alarm))?,
+            ))
         }) else {
             return alone;
         };
@@ -33,8 +39,9 @@ pub fn of_alarms(
         }
     };
     // The controller clears an alarm a moment after its condition has ended. It must not stand alone meanwhile.
-    let holds =
-        |alarm: &&Alarm| summary.is_none_or(|it| it.problems.iter().any(|it| it.conditions.contains(alarm)));
+    let holds = |alarm: &&Alarm| {
+        summary.is_none_or(|it| it.problems.iter().any(|it| it.conditions.contains(alarm)))
+    };
     let mut messages: Vec<_> = alarms
         .iter()
         .filter(holds)
@@ -51,7 +58,13 @@ pub fn of_quorum_loss(loss: &QuorumLossText) -> Notification {
 
 /// The title and the first line have the effect on users, the cause and the next step. A phone shows only the title, so an outage comes first.
 fn of_problem(about: &str, problem: &ProblemText, is_down: bool) -> Notification {
-    let ProblemText { title: cause, effect, remedy, consequences, runbook } = problem;
+    let ProblemText {
+        title: cause,
+        effect,
+        remedy,
+        consequences,
+        runbook,
+    } = problem;
     let (title, first) = if is_down {
         (effect.trim_end_matches('.'), format!("{cause}."))
     } else {

@@ -29,7 +29,11 @@ pub(super) enum QuorumMessage {
 
 impl QuorumAlarm {
     pub(super) const fn new(started: BootTime) -> Self {
-        Self { started, sent: None, is_update: false }
+        Self {
+            started,
+            sent: None,
+            is_update: false,
+        }
     }
 
     /// `loss` is `None` while there is a quorum. `had_quorum`: this process has known one before.
@@ -41,11 +45,21 @@ impl QuorumAlarm {
     ) -> Option<QuorumMessage> {
         let Some(loss) = loss.filter(|loss| !loss.is_only_cut_off) else {
             let (_, title) = self.sent.take()?;
-            let text =
-                if loss.is_some() { "The other nodes have a quorum." } else { "There is a quorum again." };
+            let text = if loss.is_some() {
+                "The other nodes have a quorum."
+            } else {
+                "There is a quorum again."
+            };
             let text = format!("{text} `twinsite status` shows whether clients are served.");
-            let over = Notification { text, ..notification_text::cleared(NO_QUORUM, &title) };
-            return Some(if self.is_update { QuorumMessage::Send(over) } else { QuorumMessage::End(over) });
+            let over = Notification {
+                text,
+                ..notification_text::cleared(NO_QUORUM, &title)
+            };
+            return Some(if self.is_update {
+                QuorumMessage::Send(over)
+            } else {
+                QuorumMessage::End(over)
+            });
         };
         let alarm = problem_messages::of_quorum_loss(loss);
         let is_due = match &self.sent {
@@ -73,7 +87,12 @@ mod tests {
             consequences: Vec::new(),
             runbook: text(),
         };
-        QuorumLossText { headline: text(), problem, unserved: Vec::new(), is_only_cut_off }
+        QuorumLossText {
+            headline: text(),
+            problem,
+            unserved: Vec::new(),
+            is_only_cut_off,
+        }
     }
 
     #[test]
@@ -82,9 +101,15 @@ mod tests {
         let mut alarm = QuorumAlarm::new(at(0));
         assert_eq!(alarm.next(Some(&loss(false)), false, at(20)), None);
         assert_eq!(alarm.next(Some(&loss(true)), true, at(90)), None);
-        assert!(matches!(alarm.next(Some(&loss(false)), true, at(100)), Some(QuorumMessage::Send(_))));
+        assert!(matches!(
+            alarm.next(Some(&loss(false)), true, at(100)),
+            Some(QuorumMessage::Send(_))
+        ));
         assert_eq!(alarm.next(Some(&loss(false)), true, at(900)), None);
-        assert!(matches!(alarm.next(None, true, at(901)), Some(QuorumMessage::End(_))));
+        assert!(matches!(
+            alarm.next(None, true, at(901)),
+            Some(QuorumMessage::End(_))
+        ));
         assert_eq!(alarm.next(None, true, at(902)), None);
     }
 }

@@ -13,15 +13,29 @@ use twinsite_notify::{LocalTargets, NotificationDispatcher, NotificationSender};
 const LIST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the dispatcher's targets equal to those of all voters together. Never returns.
-pub(super) async fn follow(shared: &NodeShared, local: &LocalTargets, dispatcher: &NotificationDispatcher) {
+pub(super) async fn follow(
+    shared: &NodeShared,
+    local: &LocalTargets,
+    dispatcher: &NotificationDispatcher,
+) {
     let mut known = BTreeMap::new();
     dispatcher.set_targets(senders(local, &known, &shared.node.peers));
     loop {
         let others = other_voters(shared);
-        let lists = join_all(others.iter().map(|node| shared.node.peers.list_targets(*node))).await;
+        let lists = join_all(
+            others
+                .iter()
+                .map(|node| shared.node.peers.list_targets(*node)),
+        )
+        .await;
         // An unreachable voter keeps its last list, so that the messages for its targets wait.
         known.retain(|node, _| others.contains(node));
-        known.extend(others.into_iter().zip(lists).filter_map(|(node, keys)| Some((node, keys.ok()?))));
+        known.extend(
+            others
+                .into_iter()
+                .zip(lists)
+                .filter_map(|(node, keys)| Some((node, keys.ok()?))),
+        );
         dispatcher.set_targets(senders(local, &known, &shared.node.peers));
         tokio::time::sleep(LIST_INTERVAL).await;
     }
@@ -30,8 +44,14 @@ pub(super) async fn follow(shared: &NodeShared, local: &LocalTargets, dispatcher
 /// Returns an empty list on a node that cannot lead.
 fn other_voters(shared: &NodeShared) -> Vec<NodeId> {
     let state = shared.node.raft.state();
-    let voters = state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
-    let (me, others): (Vec<_>, Vec<_>) = voters.map(|node| node.id).partition(|node| *node == shared.node.me);
+    let voters = state
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.nodes)
+        .filter(|node| node.kind.votes());
+    let (me, others): (Vec<_>, Vec<_>) = voters
+        .map(|node| node.id)
+        .partition(|node| *node == shared.node.me);
     if me.is_empty() { Vec::new() } else { others }
 }
 
@@ -41,11 +61,18 @@ fn senders(
     known: &BTreeMap<NodeId, Vec<String>>,
     peers: &PeerClient,
 ) -> BTreeMap<String, Vec<NotificationSender>> {
-    let mut senders: BTreeMap<_, Vec<_>> =
-        local.keys().into_iter().map(|key| (key.clone(), local.sender(&key).into_iter().collect())).collect();
+    let mut senders: BTreeMap<_, Vec<_>> = local
+        .keys()
+        .into_iter()
+        .map(|key| (key.clone(), local.sender(&key).into_iter().collect()))
+        .collect();
     for (node, keys) in known {
         for key in keys {
-            senders.entry(key.clone()).or_default().push(through(peers.clone(), *node, key.clone()));
+            senders.entry(key.clone()).or_default().push(through(
+                peers.clone(),
+                *node,
+                key.clone(),
+            ));
         }
     }
     senders

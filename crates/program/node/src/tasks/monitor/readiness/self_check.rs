@@ -22,7 +22,10 @@ const FAILURES_MIN: u32 = 3;
 
 /// Repeats all checks. Never returns.
 pub(super) async fn run(shared: &NodeShared, config: &NodeConfig) {
-    tokio::join!(check_host(shared, &config.data), links::run(shared, &config.dial));
+    tokio::join!(
+        check_host(shared, &config.data),
+        links::run(shared, &config.dial)
+    );
 }
 
 async fn check_host(shared: &NodeShared, data: &Path) {
@@ -31,12 +34,21 @@ async fn check_host(shared: &NodeShared, data: &Path) {
     let mut steps = StepDetector::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        shared.node.faults.set(FaultKind::Disk, disk.update(disk_check.problem()));
+        shared
+            .node
+            .faults
+            .set(FaultKind::Disk, disk.update(disk_check.problem()));
         let problem = descriptors::problem();
-        shared.node.faults.set(FaultKind::Descriptors, descriptors.update(problem));
+        shared
+            .node
+            .faults
+            .set(FaultKind::Descriptors, descriptors.update(problem));
         let verdict = clock::check(shared, &mut steps);
         if verdict != ClockVerdict::Unknown {
-            shared.node.faults.set(FaultKind::Clock, clock.update(verdict.problem()));
+            shared
+                .node
+                .faults
+                .set(FaultKind::Clock, clock.update(verdict.problem()));
         }
     }
 }
@@ -69,7 +81,11 @@ mod tests {
     /// Returns the fault after each check. A letter is a problem, and a dot is none.
     fn faults(checks: &str) -> String {
         let mut filter = FaultFilter::default();
-        let fault = |check: char| filter.update((check != '.').then(|| check.into())).unwrap_or(".".into());
+        let fault = |check: char| {
+            filter
+                .update((check != '.').then(|| check.into()))
+                .unwrap_or(".".into())
+        };
         checks.chars().map(fault).collect()
     }
 

@@ -19,8 +19,11 @@ fn invalid(message: impl Into<String>) -> ApiError {
 
 /// Returns the certificates of `[acme]`, or an error if the specification lacks it.
 fn ordered(state: &State) -> Result<BTreeSet<HostNames>, ApiError> {
-    let ordered =
-        state.spec.as_ref().map(|spec| spec.acme_certificates()).filter(|ordered| !ordered.is_empty());
+    let ordered = state
+        .spec
+        .as_ref()
+        .map(|spec| spec.acme_certificates())
+        .filter(|ordered| !ordered.is_empty());
     let problem = "the cluster manages no certificates: add [acme] to cluster.toml, and apply it";
     ordered.ok_or_else(|| ApiError::new(ErrorReason::Refused, problem))
 }
@@ -30,14 +33,20 @@ impl NodeBackend {
         &self,
         state: &State,
     ) -> v1::ListServerCertificatesResponse {
-        let Some(spec) = &state.spec else { return v1::ListServerCertificatesResponse::default() };
+        let Some(spec) = &state.spec else {
+            return v1::ListServerCertificatesResponse::default();
+        };
         let (statuses, ordered) = (link::statuses(&self.shared).await, spec.acme_certificates());
         let missing_on = |has: &dyn Fn(&crate::peer::CertificateStatus) -> bool| {
-            let nodes = serving_nodes(state).into_iter().filter(|node| !statuses.get(node).is_some_and(has));
+            let nodes = serving_nodes(state)
+                .into_iter()
+                .filter(|node| !statuses.get(node).is_some_and(has));
             nodes.map(|node| state.node_name(node)).collect()
         };
         let files = spec.certificates.iter().map(|file| {
-            let copies = statuses.values().filter_map(|status| status.files.get(file.name.as_str()));
+            let copies = statuses
+                .values()
+                .filter_map(|status| status.files.get(file.name.as_str()));
             let (hosts, expires) = copies.min_by_key(|(_, expires)| *expires).cloned().unzip();
             v1::ServerCertificate {
                 hosts: hosts.unwrap_or_default(),
@@ -48,26 +57,46 @@ impl NodeBackend {
                 ..v1::ServerCertificate::default()
             }
         });
-        let names: BTreeSet<_> = ordered.iter().chain(state.acme.certificates.keys()).collect();
+        let names: BTreeSet<_> = ordered
+            .iter()
+            .chain(state.acme.certificates.keys())
+            .collect();
         let managed = names.into_iter().map(|hosts| {
             let record = state.managed_certificate(hosts);
-            let (current, acme) =
-                (record.current.as_ref(), spec.acme.as_ref().filter(|_| ordered.contains(hosts)));
+            let (current, acme) = (
+                record.current.as_ref(),
+                spec.acme.as_ref().filter(|_| ordered.contains(hosts)),
+            );
             v1::ServerCertificate {
                 hosts: hosts.to_vec(),
-                source: current.map_or("", |it| it.authority.as_deref().unwrap_or("import")).to_owned(),
+                source: current
+                    .map_or("", |it| it.authority.as_deref().unwrap_or("import"))
+                    .to_owned(),
                 serial: current.map(|it| it.serial.clone()).unwrap_or_default(),
                 expires_ms: current.map(|it| it.expires.0),
-                next_order_ms: acme.map(|acme| record.plan(acme, hosts).at.max(TokioRuntime::wall_now()).0),
-                status: if acme.is_some() { record.status() } else { "no longer renewed".to_owned() },
+                next_order_ms: acme
+                    .map(|acme| record.plan(acme, hosts).at.max(TokioRuntime::wall_now()).0),
+                status: if acme.is_some() {
+                    record.status()
+                } else {
+                    "no longer renewed".to_owned()
+                },
                 failures: record.failure.as_ref().map_or(0, |failure| failure.count),
-                error: record.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),
+                error: record
+                    .failure
+                    .as_ref()
+                    .map(|failure| failure.error.clone())
+                    .unwrap_or_default(),
                 missing_on: current
                     .map(|it| missing_on(&|status| status.keys.contains(&it.key)))
                     .unwrap_or_default(),
             }
         });
-        let issuer = state.acme.issuer.map(|node| state.node_name(node)).unwrap_or_default();
+        let issuer = state
+            .acme
+            .issuer
+            .map(|node| state.node_name(node))
+            .unwrap_or_default();
         let errors = state.acme.authority_errors.clone().into_iter();
         v1::ListServerCertificatesResponse {
             certificates: files.chain(managed).collect(),
@@ -86,9 +115,15 @@ impl NodeBackend {
     ) -> Result<Revision, ApiError> {
         self.require_leader()?;
         let mut certificates = ordered(&self.shared.node.raft.state())?;
-        let names = |certificate: &HostNames, host: &String| certificate.covers_all(&host.clone().into());
-        if let Some(unknown) = hosts.iter().find(|host| !certificates.iter().any(|it| names(it, host))) {
-            return Err(invalid(Refusal::UnknownCertificate(unknown.clone().into()).to_string()));
+        let names =
+            |certificate: &HostNames, host: &String| certificate.covers_all(&host.clone().into());
+        if let Some(unknown) = hosts
+            .iter()
+            .find(|host| !certificates.iter().any(|it| names(it, host)))
+        {
+            return Err(invalid(
+                Refusal::UnknownCertificate(unknown.clone().into()).to_string(),
+            ));
         }
         certificates.retain(|it| hosts.is_empty() || hosts.iter().any(|host| names(it, host)));
         self.change(
@@ -107,10 +142,15 @@ impl NodeBackend {
         key: String,
     ) -> Result<Revision, ApiError> {
         self.require_leader()?;
-        let (ordered, now) = (ordered(&self.shared.node.raft.state())?, TokioRuntime::wall_now());
-        let tidy =
-            |pem: &str| twinsite_diagnostics::tidy_pem(pem).map_err(|problem| invalid(problem.to_owned()));
-        let key = PrivateKey::from_pem(tidy(&key)?).map_err(|problem| invalid(format!("key: {problem}")))?;
+        let (ordered, now) = (
+            ordered(&self.shared.node.raft.state())?,
+            TokioRuntime::wall_now(),
+        );
+        let tidy = |pem: &str| {
+            twinsite_diagnostics::tidy_pem(pem).map_err(|problem| invalid(problem.to_owned()))
+        };
+        let key = PrivateKey::from_pem(tidy(&key)?)
+            .map_err(|problem| invalid(format!("key: {problem}")))?;
         let (hosts, certificate) = read_chain(&tidy(chain)?, &key, now).map_err(invalid)?;
         if certificate.begins > now {
             return Err(invalid(format!(
@@ -125,7 +165,15 @@ impl NodeBackend {
             let shared = keys::share(&self.shared, &key).await;
             shared.map_err(|error| ApiError::new(ErrorReason::Unavailable, error))?;
         }
-        let command = AcmeCommand::Import { hosts, certificate: Arc::new(certificate) };
-        self.change(caller, mutation, OperatorAction::Propose(Command::Acme(command))).await
+        let command = AcmeCommand::Import {
+            hosts,
+            certificate: Arc::new(certificate),
+        };
+        self.change(
+            caller,
+            mutation,
+            OperatorAction::Propose(Command::Acme(command)),
+        )
+        .await
     }
 }

@@ -20,7 +20,10 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_millis(900);
 const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 
 fn other_serving_nodes(shared: &NodeShared) -> Vec<NodeId> {
-    serving_nodes(&shared.node.raft.state()).into_iter().filter(|node| *node != shared.node.me).collect()
+    serving_nodes(&shared.node.raft.state())
+        .into_iter()
+        .filter(|node| *node != shared.node.me)
+        .collect()
 }
 
 /// Stores a key on this node, unless it is a witness, and on the reachable serving nodes.
@@ -30,8 +33,12 @@ pub(super) async fn share(shared: &NodeShared, key: &PrivateKey) -> Result<(), S
         on_store(store, move |store| store.put(&key)).await?;
     }
     let others = other_serving_nodes(shared);
-    let results =
-        join_all(others.iter().map(|node| shared.node.peers.put_key(*node, key, CALL_TIMEOUT))).await;
+    let results = join_all(
+        others
+            .iter()
+            .map(|node| shared.node.peers.put_key(*node, key, CALL_TIMEOUT)),
+    )
+    .await;
     for error in results.iter().filter_map(|result| result.as_ref().err()) {
         tracing::info!(%error, "private key not delivered; the node will fetch it");
     }
@@ -53,8 +60,12 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
             return Some(key);
         }
         let others = other_serving_nodes(shared);
-        let results =
-            join_all(others.iter().map(|node| shared.node.peers.get_key(*node, id, CALL_TIMEOUT))).await;
+        let results = join_all(
+            others
+                .iter()
+                .map(|node| shared.node.peers.get_key(*node, id, CALL_TIMEOUT)),
+        )
+        .await;
         let all_responded = results.iter().all(Result::is_ok);
         if let Some(key) = results.into_iter().flatten().flatten().next() {
             let copy = key.clone();
@@ -82,12 +93,19 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
             if !verified.contains(id) && find(&shared, id, Duration::ZERO).await.is_some() {
                 let stored = id.clone();
                 verified.extend(
-                    on_store(store, move |store| Ok(store.get(&stored).map(|_| stored))).await.ok().flatten(),
+                    on_store(store, move |store| Ok(store.get(&stored).map(|_| stored)))
+                        .await
+                        .ok()
+                        .flatten(),
                 );
             }
         }
         // Only a current state shows that a key is unused.
-        if Instant::now() >= next_sweep && timeout(CALL_TIMEOUT, proposer::catch_up(&shared)).await.is_ok() {
+        if Instant::now() >= next_sweep
+            && timeout(CALL_TIMEOUT, proposer::catch_up(&shared))
+                .await
+                .is_ok()
+        {
             let state = shared.node.raft.state();
             let sweep = on_store(store, move |store| {
                 store.remove_unused(&state.acme.keys(), SWEEP_INTERVAL);
@@ -105,5 +123,8 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Returns the serving nodes, sorted by id.
 pub(super) fn serving_nodes(state: &State) -> BTreeSet<NodeId> {
     let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
-    nodes.filter(|node| node.kind.serves()).map(|node| node.id).collect()
+    nodes
+        .filter(|node| node.kind.serves())
+        .map(|node| node.id)
+        .collect()
 }

@@ -30,15 +30,23 @@ pub(super) async fn statuses(shared: &NodeShared) -> BTreeMap<NodeId, Certificat
         let status = if node == shared.node.me {
             shared.certificate_deps().status().await
         } else {
-            shared.node.peers.certificate_status(node, CALL_TIMEOUT).await?
+            shared
+                .node
+                .peers
+                .certificate_status(node, CALL_TIMEOUT)
+                .await?
         };
         Ok((node, status))
     };
-    join_all(serving_nodes(&shared.node.raft.state()).into_iter().map(query))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    join_all(
+        serving_nodes(&shared.node.raft.state())
+            .into_iter()
+            .map(query),
+    )
+    .await
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 impl NodeLink {
@@ -48,9 +56,14 @@ impl NodeLink {
             let statuses = statuses(&self.0).await;
             let state = self.state();
             let is_ready = |ip: &&FloatingIpSpec| {
-                let entry = state.floating_ips.get(&ip.name).filter(|entry| entry.operation.is_none());
+                let entry = state
+                    .floating_ips
+                    .get(&ip.name)
+                    .filter(|entry| entry.operation.is_none());
                 let status = entry.and_then(|entry| statuses.get(&entry.owner.as_ref()?.node));
-                status.is_some_and(|status| status.published >= revision && status.serving.contains(&ip.name))
+                status.is_some_and(|status| {
+                    status.published >= revision && status.serving.contains(&ip.name)
+                })
             };
             // An authority that is refused at one address tries the other.
             let open = state
@@ -76,18 +89,38 @@ impl NodeLink {
         }
     }
 
-    async fn call_dns_provider(&self, provider: DnsProviderKind, change: TxtChange) -> Result<(), String> {
+    async fn call_dns_provider(
+        &self,
+        provider: DnsProviderKind,
+        change: TxtChange,
+    ) -> Result<(), String> {
         let (clients, TxtChange { records, adds }) = (&self.0.provider_clients, change);
-        let records: Vec<_> = records.iter().map(|it| (it.name.as_str(), it.value.as_str())).collect();
+        let records: Vec<_> = records
+            .iter()
+            .map(|it| (it.name.as_str(), it.value.as_str()))
+            .collect();
         let missing = |table| {
-            format!("node {} cannot change DNS records: add [provider.{table}] to its node.toml", self.0.name)
+            format!(
+                "node {} cannot change DNS records: add [provider.{table}] to its node.toml",
+                self.0.name
+            )
         };
         match provider {
             DnsProviderKind::Ovh => {
-                clients.ovh.as_ref().ok_or_else(|| missing("ovh"))?.set_txt(&records, adds).await
+                clients
+                    .ovh
+                    .as_ref()
+                    .ok_or_else(|| missing("ovh"))?
+                    .set_txt(&records, adds)
+                    .await
             }
             DnsProviderKind::Exec => {
-                clients.dns.as_ref().ok_or_else(|| missing("dns"))?.set_txt(&records, adds).await
+                clients
+                    .dns
+                    .as_ref()
+                    .ok_or_else(|| missing("dns"))?
+                    .set_txt(&records, adds)
+                    .await
             }
         }
     }
@@ -111,14 +144,20 @@ impl ClusterLink for NodeLink {
     }
 
     fn commit(&self, command: AcmeCommand) -> BoxFuture<'_, Result<Revision, CommitRefusal>> {
-        proposer::commit(&self.0, Command::Acme(command)).map(|result| result.map_err(CommitRefusal)).boxed()
+        proposer::commit(&self.0, Command::Acme(command))
+            .map(|result| result.map_err(CommitRefusal))
+            .boxed()
     }
 
     fn share_key<'a>(&'a self, key: &'a PrivateKey) -> BoxFuture<'a, Result<(), String>> {
         keys::share(&self.0, key).boxed()
     }
 
-    fn find_key<'a>(&'a self, id: &'a KeyId, timeout: Duration) -> BoxFuture<'a, Option<PrivateKey>> {
+    fn find_key<'a>(
+        &'a self,
+        id: &'a KeyId,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Option<PrivateKey>> {
         keys::find(&self.0, id, timeout).boxed()
     }
 
@@ -126,7 +165,11 @@ impl ClusterLink for NodeLink {
         self.wait_for_owners(revision).boxed()
     }
 
-    fn change_txt(&self, provider: DnsProviderKind, change: TxtChange) -> BoxFuture<'_, Result<(), String>> {
+    fn change_txt(
+        &self,
+        provider: DnsProviderKind,
+        change: TxtChange,
+    ) -> BoxFuture<'_, Result<(), String>> {
         self.call_dns_provider(provider, change).boxed()
     }
 }

@@ -20,13 +20,17 @@ impl SimulationRun {
         (owner, primary, replica): (NodeId, usize, usize),
     ) {
         self.impair(replica, which, owner);
-        self.managed.iter_mut().for_each(|managed| managed.start(replica));
+        self.managed
+            .iter_mut()
+            .for_each(|managed| managed.start(replica));
         if which == RedisImpairment::Unsynchronised {
             self.run_with_requests(Executor::now() + DISCARDED_MAX + 2_000 * MS);
         }
         self.impair(primary, RedisImpairment::Unreached, owner);
         self.run_with_requests(Executor::now() + CUT);
-        self.managed.iter().for_each(|managed| managed.kill_server(primary));
+        self.managed
+            .iter()
+            .for_each(|managed| managed.kill_server(primary));
         self.run_with_requests(Executor::now() + SILENCE);
         if let Some(managed) = &mut self.managed {
             managed.start(primary);
@@ -50,12 +54,15 @@ impl SimulationRun {
     pub(in crate::cluster) fn discard_lost_redis_data(&mut self) {
         let mut kept = self.server_places();
         kept.retain(|place| !self.disaster.lost.contains(place));
-        let (&[survivor], Some(state), Some(managed)) = (&*kept, self.leader_state(), &self.managed) else {
+        let (&[survivor], Some(state), Some(managed)) =
+            (&*kept, self.leader_state(), &self.managed)
+        else {
             return;
         };
         let last = state.redis.primary.as_ref();
-        let mut is_good =
-            last.is_some_and(|last| last.node == self.nodes[survivor].id || last.mode == RedisMode::Paired);
+        let mut is_good = last.is_some_and(|last| {
+            last.node == self.nodes[survivor].id || last.mode == RedisMode::Paired
+        });
         managed.with_server(survivor, |server| is_good &= !server.is_empty());
         if !is_good {
             self.switch_redis(survivor);

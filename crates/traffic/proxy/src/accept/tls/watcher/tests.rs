@@ -4,15 +4,27 @@ use std::fs;
 use twinsite_model::acme::{HostNames, IssuedCertificate, KeyId};
 
 fn work() -> CertificateLoader {
-    CertificateLoader::new(Arc::default(), Arc::new(twinsite_connector::crypto_provider()), PathBuf::new())
+    CertificateLoader::new(
+        Arc::default(),
+        Arc::new(twinsite_connector::crypto_provider()),
+        PathBuf::new(),
+    )
 }
 
 fn files(files: Vec<CertificateSpec>) -> CertificateSources {
-    CertificateSources { files, ..CertificateSources::default() }
+    CertificateSources {
+        files,
+        ..CertificateSources::default()
+    }
 }
 
 fn hosts(work: &CertificateLoader) -> Vec<Vec<String>> {
-    work.state.load().certificates.iter().map(|certificate| certificate.hosts.clone()).collect()
+    work.state
+        .load()
+        .certificates
+        .iter()
+        .map(|certificate| certificate.hosts.clone())
+        .collect()
 }
 
 #[test]
@@ -27,7 +39,11 @@ fn only_a_valid_file_replaces_the_active_certificate() {
 
     fs::write(&one.chain, "not a certificate").unwrap();
     work.poll_files();
-    assert_eq!(hosts(&work), [["a.example"], ["b.example"]], "the former one stays");
+    assert_eq!(
+        hosts(&work),
+        [["a.example"], ["b.example"]],
+        "the former one stays"
+    );
     let problem = work.state.load().certificates[0].problem.clone().unwrap();
     assert!(problem.contains("one.pem"), "{problem}");
     assert!(work.state.load().is_complete());
@@ -45,8 +61,11 @@ fn only_a_valid_file_replaces_the_active_certificate() {
 fn a_missing_certificate_does_not_block_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let one = written(&folder, "one", &["a.example"]);
-    let missing =
-        CertificateSpec { name: "missing".parse().unwrap(), chain: "/none".into(), key: "/none".into() };
+    let missing = CertificateSpec {
+        name: "missing".parse().unwrap(),
+        chain: "/none".into(),
+        key: "/none".into(),
+    };
     let mut work = work();
     work.follow(files(vec![missing, one]));
     assert_eq!(hosts(&work), [vec![], vec!["a.example".to_owned()]]);
@@ -59,12 +78,20 @@ fn having_no_certificate_is_reported_with_a_reason() {
     let now = wall_clock();
     let reason = CertificatesState::default().unusable_reason(now);
     assert_eq!(reason.as_deref(), Some("none was read yet"));
-    let missing =
-        CertificateSpec { name: "missing".parse().unwrap(), chain: "/none.pem".into(), key: "/none".into() };
+    let missing = CertificateSpec {
+        name: "missing".parse().unwrap(),
+        chain: "/none.pem".into(),
+        key: "/none".into(),
+    };
     let mut work = work();
     work.follow(files(vec![missing]));
     let state = work.state.load();
-    assert!(state.unusable_reason(now).is_some_and(|why| why.contains("/none.pem")), "{state:?}");
+    assert!(
+        state
+            .unusable_reason(now)
+            .is_some_and(|why| why.contains("/none.pem")),
+        "{state:?}"
+    );
 }
 
 #[test]
@@ -85,19 +112,46 @@ fn a_certificate_outside_its_validity_is_unusable() {
     let at = |seconds: u64| WallTime(seconds * 1_000);
     let ended = state(&[(100, 200)]);
     assert_eq!(ended.unusable_reason(at(150)), None);
-    assert!(ended.unusable_reason(at(200)).unwrap().contains("`meet` has ended"));
-    assert!(ended.unusable_reason(at(99)).unwrap().contains("check the clock"));
-    assert_eq!(state(&[(100, 200), (200, 300)]).unusable_reason(at(250)), None, "the other one serves");
+    assert!(
+        ended
+            .unusable_reason(at(200))
+            .unwrap()
+            .contains("`meet` has ended")
+    );
+    assert!(
+        ended
+            .unusable_reason(at(99))
+            .unwrap()
+            .contains("check the clock")
+    );
+    assert_eq!(
+        state(&[(100, 200), (200, 300)]).unusable_reason(at(250)),
+        None,
+        "the other one serves"
+    );
 }
 
 #[test]
 fn an_issued_certificate_is_served_once_its_key_arrives_and_yields_to_a_file() {
     let folder = tempfile::tempdir().unwrap();
-    let mut work = CertificateLoader { key_directory: folder.path().to_owned(), ..work() };
-    work.follow(CertificateSources { available_until: Some(WallTime(0)), ..CertificateSources::default() });
-    assert_eq!(work.state.load().unusable_reason(wall_clock()), None, "the first order needs an owner");
+    let mut work = CertificateLoader {
+        key_directory: folder.path().to_owned(),
+        ..work()
+    };
+    work.follow(CertificateSources {
+        available_until: Some(WallTime(0)),
+        ..CertificateSources::default()
+    });
+    assert_eq!(
+        work.state.load().unusable_reason(wall_clock()),
+        None,
+        "the first order needs an owner"
+    );
 
-    let (source, key) = (written(&folder, "issued", &["a.example.org"]), KeyId::new(&[1; 32]));
+    let (source, key) = (
+        written(&folder, "issued", &["a.example.org"]),
+        KeyId::new(&[1; 32]),
+    );
     let issued = IssuedCertificate {
         chain: fs::read_to_string(&source.chain).unwrap(),
         key: key.clone(),
@@ -106,17 +160,34 @@ fn an_issued_certificate_is_served_once_its_key_arrives_and_yields_to_a_file() {
         expires: WallTime(u64::MAX),
         authority: None,
     };
-    let automatic = vec![AutomaticSource::Issued(HostNames::new(["a.example.org"]), issued)];
-    let sources =
-        CertificateSources { files: Vec::new(), automatic, available_until: Some(WallTime(u64::MAX)) };
+    let automatic = vec![AutomaticSource::Issued(
+        HostNames::new(["a.example.org"]),
+        issued,
+    )];
+    let sources = CertificateSources {
+        files: Vec::new(),
+        automatic,
+        available_until: Some(WallTime(u64::MAX)),
+    };
     work.follow(sources.clone());
-    assert!(work.state.load().unusable_reason(wall_clock()).unwrap().contains("has not arrived"));
+    assert!(
+        work.state
+            .load()
+            .unusable_reason(wall_clock())
+            .unwrap()
+            .contains("has not arrived")
+    );
     fs::rename(&source.key, folder.path().join(key.file_name())).unwrap();
     work.poll_files();
     assert_eq!(work.state.load().unusable_reason(wall_clock()), None);
 
-    let served =
-        |work: &CertificateLoader| work.resolver.certificate(Some("a.example.org")).unwrap().cert.clone();
+    let served = |work: &CertificateLoader| {
+        work.resolver
+            .certificate(Some("a.example.org"))
+            .unwrap()
+            .cert
+            .clone()
+    };
     let automatic = served(&work);
     work.follow(CertificateSources {
         files: vec![written(&folder, "file", &["*.example.org"])],

@@ -68,9 +68,15 @@ fn marked_and_unknown_keys_are_masked_in_every_part() {
     ]
     .concat();
     assert!(!parts.contains("SECRET"), "{parts}");
-    for kept in
-        ["anna", "Authorization", "/open", "/ready?***", "/v2{path}?***", "/bin/route", "a@example.org"]
-    {
+    for kept in [
+        "anna",
+        "Authorization",
+        "/open",
+        "/ready?***",
+        "/v2{path}?***",
+        "/bin/route",
+        "a@example.org",
+    ] {
         assert!(parts.contains(kept), "{kept}: {parts}");
     }
 }
@@ -80,13 +86,18 @@ fn the_example_loses_only_the_value_of_its_header() {
     let text = include_str!("../../../../../../../../deploy/example/cluster.toml");
     let masked = Secrets::default().mask_toml(text, &schemas::cluster());
     let expected = text.replace("public, max-age=31536000, immutable", MASK);
-    assert_eq!(masked.parse::<toml::Table>().unwrap(), expected.parse().unwrap());
+    assert_eq!(
+        masked.parse::<toml::Table>().unwrap(),
+        expected.parse().unwrap()
+    );
 }
 
 /// Whether a schema allows a text of any form, directly or in a list or a table.
 fn has_free_text(schema: &Value) -> bool {
     let is_text = schema["type"] == "string" || schema["type"][0] == "string";
-    let is_free = schema["pattern"].as_str().is_none_or(|pattern| pattern.ends_with(".*$"));
+    let is_free = schema["pattern"]
+        .as_str()
+        .is_none_or(|pattern| pattern.ends_with(".*$"));
     let inner = key_schema(schema, "").or_else(|| schema.get("items"));
     (is_text && is_free) || inner.is_some_and(has_free_text)
 }
@@ -95,10 +106,16 @@ fn has_free_text(schema: &Value) -> bool {
 fn every_key_with_free_text_is_marked_secret_or_listed_as_open() {
     let mut undecided = Vec::new();
     for root in [schemas::cluster(), schemas::node()] {
-        let named = root["$defs"].as_object().unwrap().iter().map(|(name, table)| (name.as_str(), table));
+        let named = root["$defs"]
+            .as_object()
+            .unwrap()
+            .iter()
+            .map(|(name, table)| (name.as_str(), table));
         for (name, table) in named.chain([(root["title"].as_str().unwrap(), &root)]) {
-            let open =
-                OPEN.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default();
+            let open = OPEN
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+                .unwrap_or_default();
             for (key, schema) in table["properties"].as_object().into_iter().flatten() {
                 let is_open = key.ends_with("file") || open.split(' ').any(|open| open == key);
                 if has_free_text(schema) && schema[MARK].is_null() && !is_open {
@@ -107,14 +124,17 @@ fn every_key_with_free_text_is_marked_secret_or_listed_as_open() {
             }
         }
     }
-    assert!(undecided.is_empty(), "mark these with `x-secret`, or add them to OPEN: {undecided:?}");
+    assert!(
+        undecided.is_empty(),
+        "mark these with `x-secret`, or add them to OPEN: {undecided:?}"
+    );
 }
 
 #[test]
 fn passwords_in_urls_are_masked() {
-    let text =
-        "url = \"redis://ada:se@c'ret@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://x:y@mail";
-    let clean = "url = \"redis://***@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://***@mail";
+    let text = "url = \"redis://ada:se@c'ret@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://x:y@mail";
+    let clean =
+        "url = \"redis://***@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://***@mail";
     assert_eq!(without_passwords(text), clean);
     assert_eq!(without_passwords("nothing ://"), "nothing ://");
 }

@@ -33,7 +33,10 @@ fn active(title: Option<&str>) -> BTreeMap<String, Notification> {
         title: title.to_owned(),
         text: String::new(),
     };
-    title.map(|title| ("subject".to_owned(), alarm(title))).into_iter().collect()
+    title
+        .map(|title| ("subject".to_owned(), alarm(title)))
+        .into_iter()
+        .collect()
 }
 
 impl Cluster {
@@ -47,7 +50,8 @@ impl Cluster {
         if after_crash {
             self.nodes[self.leader] = AlarmTracker::default();
         }
-        (self.leader, self.term, self.elected, self.waiting) = (node, self.term + 1, self.now, None);
+        (self.leader, self.term, self.elected, self.waiting) =
+            (node, self.term + 1, self.now, None);
     }
 
     fn run(&mut self, alarm: Option<&'static str>, seconds: u64) {
@@ -68,10 +72,15 @@ impl Cluster {
         }
         let active = active(self.alarm.filter(|_| now >= self.elected + BLIND));
         for (_, message) in self.nodes[leader].compare(&active, LEASE, now) {
-            assert_eq!(message.urgency == NotificationUrgency::Over, self.alarm.is_none(), "{message:?}");
+            assert_eq!(
+                message.urgency == NotificationUrgency::Over,
+                self.alarm.is_none(),
+                "{message:?}"
+            );
             self.waiting = Some(message);
         }
-        self.received.extend(self.waiting.take_if(|_| !self.is_target_down));
+        self.received
+            .extend(self.waiting.take_if(|_| !self.is_target_down));
         self.nodes[leader].confirm_deliveries(|_| self.waiting.is_some());
         for follower in (0..3).filter(|node| *node != leader) {
             let handover = self.nodes[follower].handover(term).unwrap();
@@ -86,14 +95,26 @@ impl Cluster {
         if steady < MINUTE || self.is_target_down {
             return;
         }
-        let last = self.received.last().map_or("Over: ", |message| &message.title);
+        let last = self
+            .received
+            .last()
+            .map_or("Over: ", |message| &message.title);
         let may_flap = last.starts_with("Flapping: ") && steady < STEADY_AFTER + MINUTE;
-        let is_true = self.alarm.map_or(last.starts_with("Over: "), |title| last == title);
-        assert!(is_true || may_flap, "{:?} for {steady:?}, and the last message is {last}", self.alarm);
+        let is_true = self
+            .alarm
+            .map_or(last.starts_with("Over: "), |title| last == title);
+        assert!(
+            is_true || may_flap,
+            "{:?} for {steady:?}, and the last message is {last}",
+            self.alarm
+        );
     }
 
     fn titles(&self) -> Vec<&str> {
-        self.received.iter().map(|message| &*message.title).collect()
+        self.received
+            .iter()
+            .map(|message| &*message.title)
+            .collect()
     }
 }
 
@@ -115,18 +136,30 @@ fn a_flapping_alarm_is_summarised_and_ends_truly() {
             cluster.run(None, 60);
         }
         cluster.run(end, 1_000);
-        assert_eq!(cluster.titles(), ["a", "Over: a", "a", "Over: a", "Flapping: a", last]);
+        assert_eq!(
+            cluster.titles(),
+            ["a", "Over: a", "a", "Over: a", "Flapping: a", last]
+        );
         let changes = 195 + u32::from(end.is_some());
-        assert!(cluster.received[5].text.ends_with(&format!(": {changes}.")), "{:?}", cluster.received[5]);
+        assert!(
+            cluster.received[5].text.ends_with(&format!(": {changes}.")),
+            "{:?}",
+            cluster.received[5]
+        );
     }
 }
 
 #[test]
 fn changed_details_are_an_update_and_no_end() {
     let mut cluster = Cluster::started();
-    for (alarm, seconds) in
-        [(Some("a"), 60), (None, 10), (Some("a, b"), 60), (None, 10), (Some("b"), 60), (None, 20)]
-    {
+    for (alarm, seconds) in [
+        (Some("a"), 60),
+        (None, 10),
+        (Some("a, b"), 60),
+        (None, 10),
+        (Some("b"), 60),
+        (None, 20),
+    ] {
         cluster.run(alarm, seconds);
     }
     assert_eq!(cluster.titles(), ["a", "a, b", "b", "Over: b"]);
@@ -154,7 +187,10 @@ fn a_successor_ends_the_alarm_of_an_isolated_leader() {
     old.set_term(None, at(4));
     assert_eq!(new.exchange(1, old.handover(1).unwrap()), None);
     new.exchange(2, old.handover(2).unwrap());
-    assert_eq!(new.compare(&active(None), LEASE, at(4))[0].1.title, "Over: a");
+    assert_eq!(
+        new.compare(&active(None), LEASE, at(4))[0].1.title,
+        "Over: a"
+    );
 }
 
 #[test]
@@ -163,9 +199,15 @@ fn a_late_end_from_a_former_leader_is_corrected() {
     leader.set_term(Some(2), now);
     leader.compare(&active(Some("a")), LEASE, now);
     for (is_ending, repeats) in [(false, 0), (true, 1)] {
-        let alarm = OpenAlarm { is_ending, ..leader.open_alarms().remove(0) };
+        let alarm = OpenAlarm {
+            is_ending,
+            ..leader.open_alarms().remove(0)
+        };
         leader.exchange(2, vec![alarm]);
-        assert_eq!(leader.compare(&active(Some("a")), LEASE, now).len(), repeats);
+        assert_eq!(
+            leader.compare(&active(Some("a")), LEASE, now).len(),
+            repeats
+        );
     }
 }
 

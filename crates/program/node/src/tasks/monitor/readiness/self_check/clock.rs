@@ -51,10 +51,15 @@ pub(super) struct StepDetector {
 impl StepDetector {
     /// Whether the clock has made a step within [`STEP_SETTLES`].
     fn has_stepped(&mut self, now: WallTime) -> bool {
-        if self.last.replace(now).is_some_and(|last| now.since(last).max(last.since(now)) > OFFSET_MAX) {
+        if self
+            .last
+            .replace(now)
+            .is_some_and(|last| now.since(last).max(last.since(now)) > OFFSET_MAX)
+        {
             self.stepped_at = Some(now);
         }
-        self.stepped_at.is_some_and(|at| now.since(at) < STEP_SETTLES)
+        self.stepped_at
+            .is_some_and(|at| now.since(at) < STEP_SETTLES)
     }
 }
 
@@ -66,7 +71,13 @@ pub(super) fn check(shared: &NodeShared, steps: &mut StepDetector) -> ClockVerdi
         return ClockVerdict::Unknown;
     }
     let voters: Vec<_> = shared.node.raft.status().borrow().voters().collect();
-    let clock = |voter| if voter == shared.node.me { Some(now) } else { shared.node.peers.clock(voter) };
+    let clock = |voter| {
+        if voter == shared.node.me {
+            Some(now)
+        } else {
+            shared.node.peers.clock(voter)
+        }
+    };
     let verdict = compare(now, &voters.into_iter().map(clock).collect::<Vec<_>>());
     match verdict {
         ClockVerdict::Right => CertificateClock::set_majority_time(None),
@@ -82,8 +93,12 @@ pub(super) fn check(shared: &NodeShared, steps: &mut StepDetector) -> ClockVerdi
 fn compare(now: WallTime, voters: &[Option<WallTime>]) -> ClockVerdict {
     let majority = voters.len() / 2 + 1;
     let known = || voters.iter().flatten().copied();
-    let mut later: Vec<_> = known().filter(|time| time.since(now) > OFFSET_MAX).collect();
-    let mut earlier: Vec<_> = known().filter(|time| now.since(*time) > OFFSET_MAX).collect();
+    let mut later: Vec<_> = known()
+        .filter(|time| time.since(now) > OFFSET_MAX)
+        .collect();
+    let mut earlier: Vec<_> = known()
+        .filter(|time| now.since(*time) > OFFSET_MAX)
+        .collect();
     // The furthest clocks come first, so that a minority cannot choose the time.
     later.sort_unstable_by_key(|time| Reverse(*time));
     earlier.sort_unstable();
@@ -114,25 +129,42 @@ mod tests {
 
     /// Returns the verdict of a voter whose peers have these offsets.
     fn verdict(others: &[Option<i64>]) -> ClockVerdict {
-        let voters: Vec<_> = others.iter().chain(&[Some(0)]).map(|offset| offset.map(at)).collect();
+        let voters: Vec<_> = others
+            .iter()
+            .chain(&[Some(0)])
+            .map(|offset| offset.map(at))
+            .collect();
         compare(at(0), &voters)
     }
 
     #[test]
     fn only_a_majority_makes_a_clock_wrong() {
         assert_eq!(verdict(&[]), ClockVerdict::Right);
-        assert_eq!(verdict(&[Some(900)]), ClockVerdict::Right, "one against one");
+        assert_eq!(
+            verdict(&[Some(900)]),
+            ClockVerdict::Right,
+            "one against one"
+        );
         assert_eq!(verdict(&[Some(900), Some(1)]), ClockVerdict::Right);
         assert_eq!(verdict(&[Some(900), Some(-900)]), ClockVerdict::Right);
         assert_eq!(verdict(&[Some(30), Some(30)]), ClockVerdict::Right);
         assert_eq!(verdict(&[Some(31), Some(31)]), ClockVerdict::Behind(at(31)));
-        assert_eq!(verdict(&[Some(900), Some(900), Some(0), Some(0)]), ClockVerdict::Right);
+        assert_eq!(
+            verdict(&[Some(900), Some(900), Some(0), Some(0)]),
+            ClockVerdict::Right
+        );
     }
 
     #[test]
     fn one_voter_cannot_choose_the_time() {
-        assert_eq!(verdict(&[Some(60), Some(9_000_000)]), ClockVerdict::Behind(at(60)));
-        assert_eq!(verdict(&[Some(-9_000_000), Some(-60)]), ClockVerdict::Ahead(at(-60)));
+        assert_eq!(
+            verdict(&[Some(60), Some(9_000_000)]),
+            ClockVerdict::Behind(at(60))
+        );
+        assert_eq!(
+            verdict(&[Some(-9_000_000), Some(-60)]),
+            ClockVerdict::Ahead(at(-60))
+        );
     }
 
     #[test]
@@ -140,6 +172,9 @@ mod tests {
         assert_eq!(verdict(&[Some(900), None]), ClockVerdict::Unknown);
         assert_eq!(verdict(&[None, None]), ClockVerdict::Unknown);
         assert_eq!(verdict(&[Some(0), None]), ClockVerdict::Right);
-        assert_eq!(verdict(&[Some(900), Some(900), Some(900), None]), ClockVerdict::Behind(at(900)));
+        assert_eq!(
+            verdict(&[Some(900), Some(900), Some(900), None]),
+            ClockVerdict::Behind(at(900))
+        );
     }
 }

@@ -20,5 +20,8 @@ pub(super) fn problem() -> Option<String> {
 
 /// Whether the process or the host has no descriptor left.
 pub(super) fn is_exhaustion(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::MFILE | Errno::NFILE)
+    )
 }

@@ -39,7 +39,9 @@ struct Progress {
 impl DiskCheck {
     pub(super) fn start(directory: &Path) -> Self {
         let (path, mut file) = (directory.join(FILE), None);
-        Self::start_with(directory, INTERVAL, TIMEOUT, move || write_block(&path, &mut file))
+        Self::start_with(directory, INTERVAL, TIMEOUT, move || {
+            write_block(&path, &mut file)
+        })
     }
 
     fn start_with(
@@ -57,22 +59,36 @@ impl DiskCheck {
                 let start = Instant::now();
                 progress().writing_since = Some(start);
                 let error = write().err().filter(|error| !is_exhaustion(error));
-                *progress() = Progress { writing_since: None, took: start.elapsed(), error };
+                *progress() = Progress {
+                    writing_since: None,
+                    took: start.elapsed(),
+                    error,
+                };
                 if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
             }
         };
-        if let Err(error) = std::thread::Builder::new().name("disk-check".to_owned()).spawn(repeat) {
+        if let Err(error) = std::thread::Builder::new()
+            .name("disk-check".to_owned())
+            .spawn(repeat)
+        {
             tracing::warn!(%error, "disk check could not be started");
         }
-        Self { directory: directory.to_owned(), timeout, progress, _stop: stop }
+        Self {
+            directory: directory.to_owned(),
+            timeout,
+            progress,
+            _stop: stop,
+        }
     }
 
     /// Returns the problem of the current write, or of the last one.
     pub(super) fn problem(&self) -> Option<String> {
         let progress = self.progress.lock();
-        let waited = progress.writing_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let waited = progress
+            .writing_since
+            .map_or(Duration::ZERO, |since| since.elapsed());
         let directory = self.directory.display();
         if waited.max(progress.took) >= self.timeout {
             return Some(format!(
@@ -124,8 +140,9 @@ mod tests {
     #[test]
     fn a_blocked_write_is_a_problem_until_writes_are_quick() {
         let (unblock, blocked) = mpsc::channel::<()>();
-        let check =
-            DiskCheck::start_with(Path::new("/data"), SHORT, SHORT, move || blocked.recv().or(Ok(())));
+        let check = DiskCheck::start_with(Path::new("/data"), SHORT, SHORT, move || {
+            blocked.recv().or(Ok(()))
+        });
         wait_for(&check, Some("writes to /data block"));
         drop(unblock);
         wait_for(&check, None);
@@ -136,8 +153,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("data");
         let (path, mut file) = (directory.join(FILE), None);
-        let check =
-            DiskCheck::start_with(&directory, SHORT, Duration::MAX, move || write_block(&path, &mut file));
+        let check = DiskCheck::start_with(&directory, SHORT, Duration::MAX, move || {
+            write_block(&path, &mut file)
+        });
         wait_for(&check, Some("fail (No such file"));
         fs::create_dir(&directory).unwrap();
         wait_for(&check, None);

@@ -27,14 +27,21 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         round = round.wrapping_add(1);
-        let Some(spec) = shared.node.raft.state().spec.clone() else { continue };
+        let Some(spec) = shared.node.raft.state().spec.clone() else {
+            continue;
+        };
         if !round.is_multiple_of(period(&spec, shared.node.me)) {
             continue;
         }
         let targets = targets(&spec, shared.node.me, dial);
-        let Ok(probe) = TlsProbe::new(&shared.credentials.now(), &spec.cluster) else { continue };
+        let Ok(probe) = TlsProbe::new(&shared.credentials.now(), &spec.cluster) else {
+            continue;
+        };
         let turn = (round / period(&spec, shared.node.me)).checked_rem(targets.len());
-        let has_quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
+        let has_quorum = shared
+            .node
+            .quorum
+            .is_known::<TokioRuntime>(&timing(&shared.node.raft));
         if fault.is_none()
             && has_quorum
             && let Some((_, address)) = turn.and_then(|turn| targets.get(turn))
@@ -42,9 +49,9 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
         {
             continue;
         }
-        let probes = targets
-            .iter()
-            .map(async |(name, address)| Some((*name, probe.probe(*address, TIMEOUT).await.err()?)));
+        let probes = targets.iter().map(async |(name, address)| {
+            Some((*name, probe.probe(*address, TIMEOUT).await.err()?))
+        });
         let errors: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
         fault = describe(&errors, has_quorum);
         shared.node.faults.set(FaultKind::PeerLink, fault.clone());
@@ -55,12 +62,16 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
 fn describe(errors: &[(&str, TlsProbeError)], has_quorum: bool) -> Option<String> {
     use TlsProbeError::{LargePacketsLost, OursOutOfTime, TheirsBeginsLater, TheirsHasEnded};
     let names = |is_wanted: fn(&TlsProbeError) -> bool| {
-        let mut names: Vec<_> =
-            errors.iter().filter(|(_, error)| is_wanted(error)).map(|(name, _)| *name).collect();
+        let mut names: Vec<_> = errors
+            .iter()
+            .filter(|(_, error)| is_wanted(error))
+            .map(|(name, _)| *name)
+            .collect();
         names.dedup();
         (!names.is_empty()).then(|| names.join(", "))
     };
-    let out_of_time = names(|error| matches!(error, OursOutOfTime | TheirsBeginsLater | TheirsHasEnded));
+    let out_of_time =
+        names(|error| matches!(error, OursOutOfTime | TheirsBeginsLater | TheirsHasEnded));
     if let Some(names) = out_of_time.filter(|_| !has_quorum) {
         return Some(format!(
             "no connection to {names}, because a certificate is not valid by one host's clock: compare the clocks (`timedatectl`); if they are right, renew the certificates"
@@ -73,15 +84,24 @@ fn describe(errors: &[(&str, TlsProbeError)], has_quorum: bool) -> Option<String
 /// Returns the number of intervals between this node's rounds.
 fn period(spec: &ClusterSpec, me: NodeId) -> usize {
     let edges = spec.nodes.iter().filter(|node| !node.kind.votes());
-    if edges.clone().any(|edge| edge.id == me) { edges.count().div_ceil(EDGES_PER_INTERVAL) } else { 1 }
+    if edges.clone().any(|edge| edge.id == me) {
+        edges.count().div_ceil(EDGES_PER_INTERVAL)
+    } else {
+        1
+    }
 }
 
 /// Returns the API port of each other voter, and its peer port if that is on another network.
 fn targets<'a>(spec: &'a ClusterSpec, me: NodeId, dial: &DialMap) -> Vec<(&'a str, SocketAddr)> {
-    let voters = spec.nodes.iter().filter(|node| node.id != me && node.kind.votes());
+    let voters = spec
+        .nodes
+        .iter()
+        .filter(|node| node.id != me && node.kind.votes());
     let ports = voters.flat_map(|node| {
         let peer = (node.peer.ip() != node.api.ip()).then_some(node.peer);
-        peer.into_iter().chain([node.api]).map(|address| (node.name.as_str(), dial.resolve(address)))
+        peer.into_iter()
+            .chain([node.api])
+            .map(|address| (node.name.as_str(), dial.resolve(address)))
     });
     ports.collect()
 }
@@ -96,7 +116,10 @@ mod tests {
         let lost = |name| (name, TlsProbeError::LargePacketsLost);
         assert_eq!(describe(std::slice::from_ref(&silent), false), None);
         let fault = describe(&[silent, lost("sbg-1"), lost("sbg-1"), lost("wit-1")], true).unwrap();
-        assert!(fault.starts_with("on the way to sbg-1, wit-1, small") && fault.contains("MTU"), "{fault}");
+        assert!(
+            fault.starts_with("on the way to sbg-1, wit-1, small") && fault.contains("MTU"),
+            "{fault}"
+        );
     }
 
     #[test]
@@ -104,6 +127,9 @@ mod tests {
         let errors = [("sbg-1", TlsProbeError::OursOutOfTime)];
         assert_eq!(describe(&errors, true), None);
         let fault = describe(&errors, false).unwrap();
-        assert!(fault.contains("sbg-1") && fault.contains("compare the clocks"), "{fault}");
+        assert!(
+            fault.contains("sbg-1") && fault.contains("compare the clocks"),
+            "{fault}"
+        );
     }
 }
